@@ -37,6 +37,7 @@ OWN_MODULES = {
     "address": ("nefia.config.validation.virtual_ips", "nefia.services.virtual_ip"),
     "command": (
         "nefia.cli.dev.nodes",
+        "nefia.config.confinement",
         "nefia.config.queue_worker",
         "nefia.config.validation.unfenced",
         "nefia.config.validation.services",

@@ -124,6 +124,10 @@ class ServiceDetail(Struct, kw_only=True, omit_defaults=True, frozen=True):
         return replace(self, remarks=remarks, warning=warning, note=note)
 
 
+BEFORE_START_RUNS = "before_start still runs"
+"""A value of `ServiceStatus.waits_for`."""
+
+
 class ServiceStatus(Struct, kw_only=True, omit_defaults=True):
     """The status of one service on one node."""
 

@@ -16,6 +16,18 @@ class Account(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
     uid: int
     gid: int
     home: str
+    groups: tuple[int, ...] = ()
+    """The result of `other_groups`."""
+    umask: int | None = None
+    """None means that it is inherited."""
+
+
+def other_groups(user: str | None, gid: int) -> tuple[int, ...]:
+    """Return the supplementary groups, of which only a named user has any, as with systemd.
+
+    May block on a user directory.
+    """
+    return tuple(sorted(set(os.getgrouplist(user, gid)) - {gid})) if user else ()
 
 
 def become(account: Account | None) -> None:
@@ -25,7 +37,9 @@ def become(account: Account | None) -> None:
     this must not log, import or take a lock.
     """
     drop_protection()
+    if account is not None and account.umask is not None:
+        os.umask(account.umask)
     if account is not None and os.geteuid() == 0:
-        os.setgroups(())
+        os.setgroups(account.groups)
         os.setresgid(account.gid, account.gid, account.gid)
         os.setresuid(account.uid, account.uid, account.uid)

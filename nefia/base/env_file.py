@@ -1,7 +1,8 @@
 """Reads a file of `NAME=value` lines, such as `.env` or the `EnvironmentFile=` of a systemd unit.
 
-It accepts what a shell, systemd and Docker Compose mostly agree on, and expands nothing. Any part
-of a faulty line may be a secret, so an error gives only the line's number.
+It expands nothing. So it refuses a value that looks as if it would, and one that neither a shell
+nor systemd reads as nefia does. Any part of a faulty line may be a secret, so an error gives only
+the line's number.
 """
 
 from __future__ import annotations
@@ -17,12 +18,20 @@ MAX_ENV_FILE_BYTES = 32 * 1024
 
 _NOTHING = re.compile(r"[^\S\n]*(?:[#;].*)?\n")
 _NAME = re.compile(r"[ \t]*(?:export[ \t]+)?([A-Za-z_][A-Za-z0-9_]*)[ \t]*=")
-_END = r"[ \t]*(?:#.*)?\n"
+_END = r"(?:[ \t]+(?:#.*)?)?\n"
 _SINGLE_QUOTED = re.compile(rf"[ \t]*'([^']*)'{_END}")
 _DOUBLE_QUOTED = re.compile(rf'[ \t]*"((?:\\[\s\S]|[^"\\])*)"{_END}')
 _UNQUOTED = re.compile(r"(.*)\n")
 _COMMENT = re.compile(r"[ \t]#")
 _ESCAPE = re.compile(r"""\\(["\\$`])""")
+_EXPANSION = re.compile(r"\$\{[A-Za-z_][^}]*\}|\$\([\w/.<-]+(?: [^)]*)?\)|^`.+`$")
+_BARE_VARIABLE = re.compile(r"\$([A-Za-z_][A-Za-z0-9_]*)")
+_INHERITED = re.compile(r"PATH|LANG|LC_ALL|TZ|HOME|USER|LOGNAME|NEFIA_\w+")
+
+
+def is_inherited(name: str) -> bool:
+    """Return whether a command may get this variable from nefia."""
+    return bool(_INHERITED.fullmatch(name))
 
 
 def read_env_file(path: str) -> dict[str, str]:
@@ -45,6 +54,7 @@ def parse_env_file(content: bytes) -> dict[str, str]:
     except NotText as error:
         raise UnusableFile(f"is not UTF-8 text in line {error.line}; save it as UTF-8") from None
     text = re.sub(r"\r\n?", "\n", text) + "\n"
+    names = set(_NAME.findall(text))
     variables = {}
     position = 0
     while position < len(text):
@@ -52,7 +62,7 @@ def parse_env_file(content: bytes) -> dict[str, str]:
             position = nothing.end()
             continue
         try:
-            name, value, position = _assignment(text, position)
+            name, value, position = _assignment(text, position, names)
         except ValueError as fault:
             line = text.count("\n", 0, position) + 1
             raise UnusableFile(f"has a mistake in line {line}: {fault}") from None
@@ -60,30 +70,48 @@ def parse_env_file(content: bytes) -> dict[str, str]:
     return variables
 
 
-def _assignment(text: str, start: int) -> tuple[str, str, int]:
+def _assignment(text: str, start: int, names: set[str]) -> tuple[str, str, int]:
     """Return the name and the value at `start`, and where they end. Raises ValueError."""
     name = _NAME.match(text, start)
     if name is None:
         raise ValueError("write NAME=value, with letters, digits and underscores in the name")
-    value, end = _value(text, name.end())
+    value, end = _value(text, name.end(), names)
     if "\0" in value:
         raise ValueError("a variable cannot hold a zero byte")
     return name[1], value, end
 
 
-def _value(text: str, start: int) -> tuple[str, int]:
+def _value(text: str, start: int, names: set[str]) -> tuple[str, int]:
     """Return the value at `start`, and where it ends. Raises ValueError."""
     if quoted := _SINGLE_QUOTED.match(text, start):
         return quoted[1], quoted.end()
     if quoted := _DOUBLE_QUOTED.match(text, start):
+        unescaped = _ESCAPE.sub(" ", quoted[1])
+        if "\\\n" in unescaped:
+            raise ValueError("a backslash does not continue a line; join the lines")
+        _refuse_expansion(unescaped, names)
         return _ESCAPE.sub(r"\1", quoted[1]), quoted.end()
     rest = _UNQUOTED.match(text, start)
     assert rest is not None, "the text ends with a line feed"
-    value = _COMMENT.split(rest[1])[0].strip(" \t")
+    value, *comment = _COMMENT.split(rest[1])
+    value = value.strip(" \t")
     if value.startswith(("'", '"')):
         raise ValueError("its quote is not closed, or text follows it; quote the whole value")
     if value.endswith("\\"):
         raise ValueError("a backslash does not continue a line; put the whole value in quotes")
+    if "\\" in value or (comment and re.search("['\"]", value)):
+        raise ValueError("it has a backslash or a quote; put the whole value in quotes")
     if value.startswith(TYPOGRAPHIC_QUOTES):
         raise ValueError('its value is in typographic quotes; use plain ones (")')
+    _refuse_expansion(value, names)
     return value, rest.end()
+
+
+def _refuse_expansion(value: str, names: set[str]) -> None:
+    """A password may have a dollar sign, so `$word` counts only if that is a known variable."""
+    bare = _BARE_VARIABLE.findall(value)
+    if _EXPANSION.search(value) or any(name in names or is_inherited(name) for name in bare):
+        raise ValueError(
+            "nefia expands no variable and runs no command there; write the value in full, or "
+            "as NAME='value' if it is meant as text"
+        )

@@ -21,7 +21,7 @@ from msgspec import to_builtins
 from nefia.admin.client import Answer
 from nefia.api.cluster import GetStatus, ServiceList
 from nefia.api.pushes import ConfigCheck, ConfigPush, PushChecked, Pushed, ReloadCheck
-from nefia.api.services import ServiceStatus
+from nefia.api.services import BEFORE_START_RUNS, ServiceStatus
 from nefia.api.status import Status
 from nefia.base.caller import MAX_USER_CHARACTERS
 from nefia.base.errors import (
@@ -384,6 +384,7 @@ def _in_force(pushed: Pushed) -> str:
 def _watch_services(setup: Setup) -> None:
     """Wait until the leader's services have run for a moment. Raises ServiceFailed if one fails."""
     began = calm_since = time.monotonic()
+    awaited = ""
     while (now := time.monotonic()) < calm_since + CALM_SECONDS:
         try:
             listed = setup.call(ServiceList())
@@ -401,6 +402,11 @@ def _watch_services(setup: Setup) -> None:
                 "run nefia config rollback. Unless it is the portal, later services may wait for "
                 "it, and on_failure may move all services to another node",
             )
+        if preparing := [s for s in unsettled if s.waits_for == BEFORE_START_RUNS]:
+            if preparing[0].name != awaited:
+                awaited = preparing[0].name
+                note(f"Waiting for before_start of {awaited}. Ctrl-C does not stop it.")
+            began = now  # The push must report a migration that fails late.
         if unsettled and now > began + WATCH_SECONDS:
             _note_waits(unsettled)
             return

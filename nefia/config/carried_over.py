@@ -4,16 +4,16 @@ A command that starts containers needs `accept_unfenced`, for example. The opera
 key beforehand, since 0.9.0 refuses it, and an upgrade must stop no service. So such a service is
 *carried over*: it runs without the key, and status has a fault once the key can be used.
 
-The first start of the daemon records these services in the state directory, each with a digest of
-its settings. `join` and `restore` bring that record along. It never changes afterwards, so a
-rollback to the old settings works too.
+At the end of the upgrade, each daemon records these services in its state directory, with a digest
+of their settings in each stored version (`daemon.carrying_over`). `join` and `restore` bring that
+record along. It never changes afterwards, so a rollback to the old settings works too.
 """
 
 from __future__ import annotations
 
 import json
 import os
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from hashlib import sha256
 from pathlib import Path
 from typing import TypeAlias
@@ -24,6 +24,7 @@ from nefia.base.atomic_files import write_atomically
 from nefia.base.errors import Permission
 from nefia.config.kinds import kind_of
 from nefia.config.schema.service_base import Origin
+from nefia.config.schema.services import ServiceConfig
 from nefia.config.schema.top_level import Config
 
 FILE_NAME = "carried-over.json"
@@ -32,14 +33,14 @@ FILE_MODE = 0o600
 """A digest would let a reader test guessed passwords."""
 LOG_NAME = "raft.db"
 
-Record: TypeAlias = dict[str, str] | None
-"""The digest of each service that is carried over, by its name. None means that the services are
+Record: TypeAlias = dict[str, list[str]] | None
+"""The digests of each service that is carried over, by its name. None means that the services are
 those of an earlier release, and that no daemon has recorded them yet."""
 
 
 def origin_of(name: str, digest: str, record: Record) -> Origin:
     """Return whether the service with this name and these settings ran before the upgrade."""
-    if record is None or record.get(name) == digest:
+    if record is None or digest in record.get(name, ()):
         return Origin.CARRIED_OVER
     return Origin.CHANGED if name in record else Origin.NEW
 
@@ -76,13 +77,17 @@ def write(state_dir: Path, record: Record) -> None:
         raise Permission(f"{path} cannot be written: {error.strerror}") from None
 
 
-def settle(config: Config) -> None:
+def settle(config: Config, earlier: Iterable[ServiceConfig] = ()) -> None:
     """Record the services that are carried over, unless that has been done. Raises NefiaError.
 
-    Call it before the data directory is made, or a new node would pass for an upgraded one.
+    `earlier` are the services of the stored versions. On a new node, call this before the data
+    directory is made, or the node would pass for an upgraded one.
     """
     if read(config) is None:
-        lacking = [each for each in config.services if any(kind_of(each).missing_keys())]
-        write(config.state_dir, {each.name: each.digest for each in lacking})
+        digests: dict[str, set[str]] = {}
+        for each in (*config.services, *earlier):
+            if any(kind_of(each).missing_keys()):
+                digests.setdefault(each.name, set()).add(each.digest)
+        write(config.state_dir, {name: sorted(found) for name, found in digests.items()})
     elif not (config.state_dir / FILE_NAME).exists():
         write(config.state_dir, {})

@@ -10,6 +10,7 @@ from nefia.base.env_file import parse_env_file, read_env_file
 from nefia.base.search_path import SearchPath
 from nefia.base.secret_files import UnusableFile
 from nefia.config.schema.service_base import SET_BY_NEFIA, ServiceBase
+from nefia.config.variables import unexpanded
 
 S = TypeVar("S", bound=ServiceBase)
 
@@ -18,7 +19,7 @@ def with_env_file(service: S, pushed: Mapping[str, bytes] | None = None) -> S:
     """Return the service with the variables of its `env_file` in its `env`, whose own ones win.
 
     `pushed` has the contents, by path, of files that are about to replace those on the disk.
-    Blocks. Raises UnusableFile, whose text names the file.
+    Blocks. Raises UnusableFile, whose text names the file or the key.
     """
     path = service.environment_file
     if path is None:
@@ -29,6 +30,8 @@ def with_env_file(service: S, pushed: Mapping[str, bytes] | None = None) -> S:
             raise UnusableFile(f"sets {reserved[0]}, which is set by nefia; take that line out")
     except UnusableFile as error:
         raise UnusableFile(f"{path}, the env_file of {service.name}, {error}") from None
+    for key, message in unexpanded(service, found):
+        raise UnusableFile(f"{key} of {service.name} {message}")
     return service.with_file_variables(found)
 
 

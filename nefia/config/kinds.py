@@ -16,6 +16,7 @@ from attrs import field, frozen
 
 from nefia.api.remarks.remark import KeyMissing
 from nefia.config import units
+from nefia.config.confinement import check_changed_commands, undeclared_data
 from nefia.config.queue_worker import undeclared_workers
 from nefia.config.schema.compose import ComposeConfig
 from nefia.config.schema.portal import PortalConfig
@@ -100,9 +101,9 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
     match service:
         case CommandConfig():
             return ConfigKind(
-                checks=(services.check_commands, check_starts),
+                checks=(services.check_commands, check_starts, check_changed_commands),
                 advice=services.advice_on_homes,
-                missing_keys=partial(unfenced_starts, service),
+                missing_keys=lambda: [*unfenced_starts(service), *undeclared_data(service)],
                 code_files=partial(services.code_files, service),
             )
         case HookConfig():
@@ -192,6 +193,7 @@ def advice(config: Config) -> Iterator[str]:
     for advise in dict.fromkeys(kind_of(each).advice for each in config.services):
         yield from advise(config)
     yield from undeclared_workers(config.services)
+    yield from services.gained_groups(config)
     yield from (f"{each}." for each in missing_keys(config.services))
 
 

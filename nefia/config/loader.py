@@ -28,6 +28,7 @@ from nefia.config.schema.top_level import (
 
 if TYPE_CHECKING:
     from nefia.config.parsing.reader import Values
+    from nefia.config.schema.services import ServiceConfig
 
 T = TypeVar("T")
 
@@ -65,7 +66,7 @@ def load_unchecked(
     return _build(values, path, state_dir, environ, is_root)
 
 
-def services_in_text(config: Config, text: str) -> tuple[ServiceBase, ...]:
+def services_in_text(config: Config, text: str) -> tuple[ServiceConfig, ...]:
     """Return the services that this node would have with this nefia.yaml. They are not checked.
 
     Raises InvalidConfiguration if the text is not YAML.
@@ -118,8 +119,9 @@ def _build(
 
 
 def _with_origins(config: Config, values: Values) -> Config:
-    """Tell each service whether it ran before the upgrade."""
+    """Tell each service whether it ran before the upgrade, and whether `nefia dev` runs it."""
     from nefia.config import carried_over
+    from nefia.config.confinement import with_development_mark
 
     record = carried_over.read(config) if config.services else {}
     services = []
@@ -128,7 +130,7 @@ def _with_origins(config: Config, values: Values) -> Config:
         digest = carried_over.digest_of(alike)
         origin = carried_over.origin_of(service.name, digest, record)
         services.append(evolve(service, origin=origin, digest=digest))
-    return evolve(config, services=tuple(services))
+    return with_development_mark(evolve(config, services=tuple(services)))
 
 
 def _services(sections: Iterable[Values]) -> Iterator[ServiceBase]:

@@ -79,6 +79,7 @@ from nefia.config.service_files import channels_file
 from nefia.config.validation.cluster import is_open_without_tls
 from nefia.config.validation.loopback_names import are_on_this_machine, loopback_name
 from nefia.daemon import ports
+from nefia.daemon.carrying_over import settle_after_upgrade
 from nefia.daemon.known_addresses import KnownAddresses, read_addresses
 from nefia.daemon.known_peers import KnownPeers, known_peers, read_members
 from nefia.daemon.loaded_features import LoadedFeatures
@@ -303,7 +304,9 @@ class Daemon:
     async def opened(self) -> AsyncIterator[trio.Nursery]:
         """Open the daemon's outermost nursery. The guard outlives it."""
         make_state_dir(self._config)
-        carried_over.settle(self._config)
+        is_upgraded = carried_over.read(self._config) is None
+        if not is_upgraded:
+            carried_over.settle(self._config)
         self._not_private = keep_private(self._config)
         async with trio.open_nursery() as self._guard_nursery:
             # A promoted hook needs a guard to demote it, even if nefia.yaml no longer has the hook.
@@ -594,6 +597,7 @@ class Daemon:
                 )
                 nursery.start_soon(KnownPeers(self._config.state_dir, node.replica, members).run)
                 nursery.start_soon(node.run, listeners)
+                nursery.start_soon(settle_after_upgrade, node, lambda: self._config, provisioner)
                 if provisioner is not None:
                     provisioner.start_beside_node(nursery)
                 if cluster.enabled:

@@ -9,10 +9,13 @@ import grp
 import os
 import pwd
 
-from nefia.base.accounts import Account
+from nefia.base.accounts import Account, other_groups
 from nefia.base.program_output import cause_of_failure
 from nefia.base.system import signal_name
 from nefia.guard import NODE_ID
+
+IN_BACKGROUND = ", and a process that it had just started went on"
+"""The end of the error of a long-running command that has gone to the background."""
 
 _INHERITED = ("PATH", "LANG", "LC_ALL", "TZ", NODE_ID, "HOME", "USER", "LOGNAME")
 
@@ -32,7 +35,9 @@ def find_account(user: str | None, group: str | None) -> Account:
             name, home = entry.pw_name, entry.pw_dir
         except KeyError:  # A container's user may have a number and nothing else.
             name, home = str(uid), "/"
-    return Account(name, uid, gid if group is None else grp.getgrnam(group).gr_gid, home)
+    if group is not None:
+        gid = grp.getgrnam(group).gr_gid
+    return Account(name, uid, gid, home, other_groups(user, gid))
 
 
 def environment_for(account: Account | None) -> dict[str, str]:

@@ -23,6 +23,7 @@ from typing import TypeAlias
 from attrs import define, field, frozen
 
 from nefia.base.accounts import Account
+from nefia.config.schema.service_base import Declared
 from nefia.guard.ipc import Answered, FromGuard
 from nefia.guard.plan import Do, Plan
 
@@ -48,6 +49,8 @@ class Spawn:
     is_hook: bool = False
     account: Account | None = None
     directory: str | None = None
+    declared: Declared = field(factory=Declared)
+    is_confined: bool = False
     secrets: tuple[tuple[str, str], ...] = ()
 
 

@@ -20,7 +20,7 @@ from msgspec import Struct
 from nefia.base.accounts import Account
 from nefia.base.errors import NefiaError
 
-VERSION = 12
+VERSION = 13
 """Raise this with every change to a message. `GuardHello` must stay as it is."""
 SOCKET_NAME = "guard.sock"
 LOCK_NAME = "guard.lock"
@@ -133,6 +133,8 @@ class Start(_Message, frozen=True, tag="start"):
     """Present for a Compose project."""
     account: Account | None = None
     """Present for a `command`, a `hook` or a Compose project."""
+    is_confined: bool = False
+    """The `command` may write only to its declared directories (`config.confinement`)."""
     triggers: tuple[str, ...] = ()
     """The socket, path and timer units of a `systemd` service that have failed at its start gate.
     They are started with it."""

@@ -358,6 +358,8 @@ class Lifecycles:
     def _perform(self, service: Lifecycle, step: Step) -> None:
         service.current_step = step
         if isinstance(step, Run):
+            if step.seconds:
+                service.deadline = self._out.now + step.seconds
             service.step = self._spawn(service, step.argv, is_hook=step.is_hook)
         else:
             service.step = next(self._numbers)
@@ -384,6 +386,8 @@ class Lifecycles:
                 is_hook=is_hook,
                 account=service.plan.account,
                 directory=service.plan.directory,
+                declared=service.plan.declared,
+                is_confined=service.plan.is_confined,
                 secrets=service.plan.secrets,
             )
         )
@@ -407,6 +411,8 @@ class Lifecycles:
                 "step_failed", service=service.name, phase=service.phase.value, detail=sentence
             )
         if service.phase is Phase.STARTING:
+            if _own_limit(step):
+                service.deadline = self._out.now + service.spec.start_timeout
             self._renew(service)
         self._advance(service)
 
@@ -460,6 +466,8 @@ class Lifecycles:
         """Handle a phase that has passed its deadline."""
         service.deadline = math.inf
         match service.phase:
+            case Phase.STARTING if (step := service.current_step) and (limit := _own_limit(step)):
+                self._fail(service, f"{_describe(step)} took longer than its limit of {limit:g} s")
             case Phase.STARTING:
                 seconds = service.spec.start_timeout
                 self._fail(service, f"it was not ready within {seconds:g} s")
@@ -526,6 +534,10 @@ class Lifecycles:
         for seq in service.stop_seqs:
             self._out.answer(seq)
         self._out.add(NoteEnd(service.name, service.was_stop_cut_short))
+
+
+def _own_limit(step: Step) -> float | None:
+    return step.seconds if isinstance(step, Run) else None
 
 
 def _describe(step: Step) -> str:

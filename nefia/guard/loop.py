@@ -23,7 +23,7 @@ from nefia.base.errors import NefiaError
 from nefia.config import ServiceConfig
 from nefia.config.queue_worker import planned_stop_seconds
 from nefia.guard import lock_threads, sandbox
-from nefia.guard.commands import describe_exit
+from nefia.guard.commands import IN_BACKGROUND, describe_exit
 from nefia.guard.connection import DaemonConnection, DaemonGone, has_ended, pidfd_of_peer
 from nefia.guard.effects import (
     TOO_LATE,
@@ -441,11 +441,18 @@ class GuardLoop:
         self._close(child.execed)
         output = child.mask.output(child.tail)
         detail = describe_exit(code, output.encode())
+        spawn = child.spawn
         if code != 0:
             detail += sandbox.hint(
-                output, self._support.unit, child.spawn.directory, is_hook=child.spawn.is_hook
+                output,
+                self._support.unit,
+                spawn.directory,
+                is_hook=spawn.is_hook,
+                is_confined=spawn.is_confined,
             )
-        self._machine.done(boottime(), child.spawn.number, failed=code != 0, detail=detail)
+        elif spawn.is_main and self._children.has_new_process(spawn.run):
+            detail += IN_BACKGROUND
+        self._machine.done(boottime(), spawn.number, failed=code != 0, detail=detail)
 
     def _close(self, fd: int) -> None:
         if self._handlers.pop(fd, None):

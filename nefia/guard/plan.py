@@ -13,6 +13,7 @@ from typing import TypeAlias
 from attrs import field, frozen
 
 from nefia.base.accounts import Account
+from nefia.config.schema.service_base import Declared
 from nefia.guard.ipc import PlanStatus
 
 
@@ -38,6 +39,8 @@ class Run:
     """The step's name in messages. By default they show `argv`."""
     is_hook: bool = False
     """The operator has written it, and may not know that it runs in the guard's sandbox."""
+    seconds: float | None = None
+    """The time limit of a step of the start that has its own. `start_timeout` begins after it."""
 
 
 @frozen
@@ -130,5 +133,9 @@ class Plan:
     """Further variables to mask in the commands' output, which the commands do not get."""
     directory: str | None = None
     """The working directory of the commands. None means the guard's."""
+    declared: Declared = field(factory=Declared)
+    """The directories of the commands' data."""
+    is_confined: bool = False
+    """The commands can write no lasting data elsewhere."""
     environment: Mapping[str, str] = field(factory=dict)
     """Additional variables for all commands."""

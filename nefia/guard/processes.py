@@ -30,7 +30,7 @@ from nefia.base.program_output import MAX_OUTPUT_BYTES
 from nefia.base.search_path import SearchPath
 from nefia.config.schema.service_base import SET_BY_NEFIA
 from nefia.config.schema.top_level import MAX_SERVICES
-from nefia.guard import OWN_SOCKET, OWN_WORKER_SOCKET, SOCKET, STATE_DIR, STOP_TIMEOUT
+from nefia.guard import OWN_SOCKET, OWN_WORKER_SOCKET, SOCKET, STATE_DIR, STOP_TIMEOUT, sandbox
 from nefia.guard.commands import environment_for
 from nefia.guard.ipc import LOCK_NAME
 from nefia.guard.stop_relay import StopRelay
@@ -50,6 +50,9 @@ MAX_KILL_PASSES = 8
 MAX_READ_BYTES = 64 * 1024
 MAX_SESSIONS = 1024
 """With more sessions than this, a scan drops those that have no process."""
+BACKGROUND_SECONDS = 1.0
+"""A command that exits this soon after it has started a process has gone to the background. An
+older process is a mere leftover, such as an ssh master."""
 CLOSED = -1
 """Replaces a closed descriptor, whose number will soon be reused."""
 EXIT_TOO_LATE = 75
@@ -255,6 +258,11 @@ class Children:
             return list(self._descendants())
         return [process for process, run in self._attributed().items() if run not in spared]
 
+    def has_new_process(self, run: int) -> bool:
+        """Return whether a run has a process that is younger than `BACKGROUND_SECONDS`."""
+        since = (boottime() - BACKGROUND_SECONDS) * os.sysconf("SC_CLK_TCK")
+        return any(process.started > since for process in self._all_of_run(run))
+
     def census(self) -> tuple[frozenset[int], bool]:
         """Return the runs that have a process, and whether any process belongs to no run."""
         runs = set(self._attributed().values())
@@ -424,6 +432,9 @@ def _execute(
         os.dup2(os.open(os.devnull, os.O_RDWR), 0)
         os.dup2(output, 1)
         os.dup2(output, 2)
+        sandbox.require_writable(spawn.declared)
+        if spawn.is_confined:
+            sandbox.confine(spawn.declared)
         if spawn.directory:
             _enter(spawn.directory)
         programs = _find(spawn.argv[0], environment)

@@ -1,14 +1,20 @@
-"""Recognizes failures of commands that the sandbox of nefia-guard.service has probably caused.
+"""Confines commands, and recognizes the failures that nefia-guard.service has probably caused.
 
-It goes by the command's output alone, since the guard must not wait for a disk.
+A hint goes by the command's output alone, since the guard must not wait for a disk.
 """
 
 from __future__ import annotations
 
 import os
 import re
+from contextlib import suppress
 from pathlib import PurePath
 
+from nefia.config.schema.service_base import Declared
+from nefia.linux import landlock
+
+SCRATCH = ("/tmp", "/var/tmp", "/dev", "/proc", "/run", "/var/log", "/var/cache")
+"""A confined command can write here too, since nobody expects these to survive a failover."""
 WRITABLE = ("/etc", "/var", "/run", "/tmp", "/dev", "/proc", "/sys")
 """The sandbox leaves these writable. If one is read-only, the disk or a mount is the cause."""
 
@@ -42,12 +48,37 @@ _OTHER_SIGNS = {
 """Each pattern matches an error text of libc, and maps to what systemd.exec(5) does to cause it."""
 
 
+def require_writable(declared: Declared) -> None:
+    """Raise OSError for data that the unit keeps read-only. Only a forked child may call it.
+
+    A program with SQLite would start there and pass its check, and refuse each order.
+    """
+    for directory in filter(os.path.isdir, declared.places):
+        if os.statvfs(directory).f_flag & os.ST_RDONLY and _is_closed(os.path.realpath(directory)):
+            raise OSError(
+                f"its data in {directory} is read-only; on each node, add ReadWritePaths="
+                f"{_for_unit(directory)} with systemctl edit nefia-guard, and restart that unit"
+            )
+
+
+def confine(declared: Declared) -> None:
+    """Confine a forked child, which has its user by now. It may wait for a disk. Raises OSError."""
+    for directory in declared.accept_local_data:
+        with suppress(OSError):  # The program could have made it, but cannot once it is confined.
+            os.makedirs(directory)
+    try:
+        landlock.allow_writes_only_in((*SCRATCH, *declared.places))
+    except OSError as error:
+        raise OSError(f"it cannot be confined to its data with Landlock: {error}") from None
+
+
 def hint(
     output: str,
     unit: str,
     directory: str | None = None,
     *,
     is_hook: bool = False,
+    is_confined: bool = False,
     writable: tuple[str, ...] = WRITABLE,
 ) -> str:
     """Return a clause for the error. Without a sign of the sandbox, only a hook gets one.
@@ -57,10 +88,10 @@ def hint(
     """
     if not unit:
         return ""
-    if closed := _closed_directory(output, directory, writable):
+    if closed := _closed_directory(output, directory, is_confined, writable):
         advice = (
             f"; the likely cause is the sandbox of {unit}: on each node, add "
-            f"ReadWritePaths={closed} with systemctl edit {unit}, and restart that unit"
+            f"ReadWritePaths={_for_unit(closed)} with systemctl edit {unit}, and restart that unit"
         )
         if directory and PurePath(closed).is_relative_to(directory):
             advice += (
@@ -68,6 +99,8 @@ def hint(
                 "the data"
             )
         return advice
+    if is_confined and "no new privileges" in output:
+        return "; a command can gain no privileges, so run the program as kind: systemd"
     for sign, effect in _OTHER_SIGNS.items():
         if re.search(sign, output, re.MULTILINE):
             return (
@@ -77,7 +110,15 @@ def hint(
     return f"; it ran in the sandbox of {unit}" if is_hook else ""
 
 
-def _closed_directory(output: str, directory: str | None, writable: tuple[str, ...]) -> str:
+def _for_unit(path: str) -> str:
+    """Quote a path for a unit's file."""
+    escaped = re.sub(r'["\\]', r"\\\g<0>", path).replace("%", "%%")
+    return f'"{escaped}"' if re.search(r"""[\s'"\\]""", path) else escaped
+
+
+def _closed_directory(
+    output: str, directory: str | None, is_confined: bool, writable: tuple[str, ...]
+) -> str:
     """Return the directory in which the sandbox has refused a write, or "" if it has not.
 
     That directory exists, or the error would be another. The refused file itself may not.
@@ -85,11 +126,15 @@ def _closed_directory(output: str, directory: str | None, writable: tuple[str, .
     refusals = [line for line in output.splitlines() if _READ_ONLY.search(line)]
     if refusals:
         closed = _directory_named_in(refusals[-1], directory)
-    elif directory and _SQLITE.search(output):
-        closed = directory
+    elif directory and _SQLITE.search(output) and not is_confined:
+        closed = directory  # A confined command has not declared it, or it would not have started.
     else:
         return ""
-    return "" if any(map(PurePath(closed).is_relative_to, writable)) else closed
+    return closed if _is_closed(closed, writable) else ""
+
+
+def _is_closed(path: str, writable: tuple[str, ...] = WRITABLE) -> bool:
+    return not any(map(PurePath(path).is_relative_to, writable))
 
 
 def _directory_named_in(line: str, directory: str | None) -> str:

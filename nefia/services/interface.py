@@ -177,8 +177,16 @@ class ReloadsFiles(Protocol):
 
 
 @runtime_checkable
+class UsesFiles(Protocol):
+    """A service that can tell whether its files have changed, even while it does not run."""
+
+    async def has_its_files(self) -> bool:
+        """Return whether they are those of its last start. Raises ServiceFailed."""
+
+
+@runtime_checkable
 class StartsInParts(Protocol):
-    """A service whose start waits for several parts: a Compose project."""
+    """A service whose start has several parts: a Compose project, or a command."""
 
     def unready_part(self) -> str:
         """Say which part its start waits for now, or return ""."""

@@ -16,6 +16,7 @@ from attrs import frozen
 from nefia.base.clock import NodeClock
 from nefia.base.streams import Network
 from nefia.config import ServiceConfig
+from nefia.config.confinement import failure_hint
 from nefia.config.schema.compose import ComposeConfig
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.reactor import ReactorConfig
@@ -26,10 +27,10 @@ from nefia.node.node import Node
 from nefia.services import fencing_status, systemd_units
 from nefia.services.guarded.external_service import (
     AddressService,
+    CommandService,
     ExternalService,
     GuardLink,
     HookService,
-    ProgramService,
     TunnelLink,
     UnitService,
     stray_link,
@@ -69,6 +70,10 @@ class Kind:
     """A module that `make` imports late."""
     ready: tuple[str, ...] = ()
     """A command that has to succeed once during its start, before its health checks."""
+    before_start_seconds: float = 0.0
+    """How long its start may take before `start_timeout` begins."""
+    failure_hint: str = ""
+    """A clause that ends each of its errors."""
     obstacle: Callable[[AddressMonitor], str] = lambda monitor: ""
     """Returns why this machine's interfaces keep it from starting now, or ""."""
     watch: Callable[[AddressMonitor], Awaitable[str]] | None = None
@@ -100,11 +105,13 @@ def kind_of(config: Supervisable) -> Kind:
         return Kind(fences=fencing_status.in_daemon, guarded=None)
     match config:
         case CommandConfig():
-            service = WorkerCommand if config.is_worker else ProgramService
+            service = WorkerCommand if config.is_worker else CommandService
             return Kind(
                 fences=fencing_status.of_commands,
                 guarded=partial(service, config),
                 ready=config.ready,
+                before_start_seconds=config.before_start_timeout if config.before_start else 0.0,
+                failure_hint=failure_hint(config),
             )
         case HookConfig():
             return Kind(

@@ -20,6 +20,7 @@ from nefia.api.remarks import Fault
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import InvalidConfiguration
 from nefia.config import Config
+from nefia.config.confinement import unconfinable
 from nefia.config.files import sparing
 from nefia.config.validation import check_scripts, hook_links, loopback_names, portal, unfenced
 from nefia.config.validation.public_addresses import public_names
@@ -52,6 +53,7 @@ def of_services(config: Config) -> Iterator[Fault]:
     yield from hook_links.missing_links(config.node_id, services)
     yield from check_scripts.script_faults(services)
     yield from portal.unprotected_ports(services)
+    yield from unconfinable(services)
     yield from open_env_files(services)
     yield from unfenced.command_faults(services)
     yield from unfenced.in_new_services(config)

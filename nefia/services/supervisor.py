@@ -51,7 +51,9 @@ from nefia.services.interface import (
     Service,
     ServiceState,
     Tenure,
+    UsesFiles,
 )
+from nefia.services.kinds import kind_of
 from nefia.services.phases import Event, Phase
 from nefia.services.supervised import Supervised
 from nefia.state.cluster.placement import AUTO_FAILURES
@@ -74,6 +76,7 @@ REFRESH_SECONDS = 10.0
 STABLE_SECONDS = 30.0
 """After running for this long, a service's back-off is reset."""
 RECONFIGURED = "the configuration has changed"
+_UP = (Phase.STARTING, Phase.RUNNING)
 _BEFORE_RUNNING = (ServiceState.WAITING, ServiceState.STARTING)
 
 _log = structlog.get_logger("nefia.services")
@@ -193,14 +196,20 @@ class Supervisor:
                 await sleep(self._clock, CHECK_AGAIN_SECONDS)
                 each.check_error = await self._health.check(config, tenure)
 
+        async def until_ready() -> None:
+            each.check_error = await self._health.check(config, tenure)
+            if each.check_error and (ended := await _first(each.service.failed, check_passes)):
+                raise ended
+
         seconds = config.start_timeout + (GUARD_SECONDS if each.is_external else 0)
-        with self._clock.deadline_scope(self._clock.now() + seconds):
+        before = kind_of(config).before_start_seconds
+        with self._clock.deadline_scope(self._clock.now() + before + seconds):
             try:
                 await each.service.start(tenure)
-                each.check_error = await self._health.check(config, tenure)
-                if each.check_error and (ended := await _first(each.service.failed, check_passes)):
-                    raise ended
-                return Event.READY
+                # The checks do not inherit the time that `before_start` has left over.
+                with self._clock.deadline_scope(self._clock.now() + seconds):
+                    await until_ready()
+                    return Event.READY
             except ServiceFailed as failure:
                 error = failure.message
         await trio.lowlevel.checkpoint_if_cancelled()
@@ -233,6 +242,7 @@ class Supervisor:
         return self._fail(each, failure.message, stop_reason="it has failed")
 
     def _fail(self, each: Supervised, error: str, *, stop_reason: str) -> Event:
+        error += kind_of(each.service.config).failure_hint
         each.error = error
         each.failures += 1
         each.has_failed = True
@@ -285,7 +295,12 @@ class Supervisor:
         return Event.START
 
     def _awaits_turn(self, each: Supervised) -> bool:
-        """Only a service's first start has a turn. A restart waits for no other service."""
+        """Only a service's first start has a turn. A restart waits for no other service.
+
+        It waits only until a reload has looked at its files, since new ones need a turn again.
+        """
+        if each.has_run and self._is_comparing and (each.is_stale or each.refreshes):
+            return True
         if each.has_run or each not in self._to_start:
             return False
         return not self._has_turn(each)
@@ -640,7 +655,7 @@ class Supervisor:
                 added.append(each)
             self.all.append(each)
             self.all += [removed.pop(it.name) for it in companions if it.companion_of is each]
-        self._is_comparing = any(each.phase is Phase.RUNNING for each in self.all)
+        self._is_comparing = any(each.has_run for each in self.all)
         self._list_changed(added, [*removed.values()])
 
     def add_companion(self, service: Service, of: str, stopped: Container[str]) -> None:
@@ -679,16 +694,29 @@ class Supervisor:
     async def refresh(self) -> None:
         """Make the services that `replace` has kept use their files as they are now.
 
-        A service that is starting does so once it runs. One that keeps failing starts afresh.
+        A service that is starting does so once it runs. One that keeps failing starts afresh. One
+        that is between two runs must not get new files before an earlier service has migrated.
         """
         for each in self.all:
             is_retrying = each.phase is Phase.FAILED or each.state in _BEFORE_RUNNING
             if each.is_stale and each.phase in (Phase.RUNNING, Phase.KEPT):
                 await self._refresh(each)
+            elif await self._has_new_files_between_runs(each):
+                self._restart_in_order(each)
             elif each.failures and is_retrying:
                 self._restart_afresh(each)  # The change may be the remedy.
         self._is_comparing = False
+        for each in self.all:
+            if each.has_run:
+                self._reconsider(each)
         self._advance()
+
+    async def _has_new_files_between_runs(self, each: Supervised) -> bool:
+        if not (each.is_stale and each.has_run and each.phase is not Phase.STARTING):
+            return False
+        if not (self._running and isinstance(each.service, UsesFiles)):
+            return False
+        return await self._ask(each, each.service.has_its_files) is False
 
     async def _refresh(self, each: Supervised) -> None:
         """Apply the files now, or give the service a place in the order of starts."""
@@ -722,8 +750,10 @@ class Supervisor:
         is_applied = await self._ask(each, each.service.refresh)
         if is_applied:
             _log.info("service_reloaded", service=each.name)
-        elif is_applied is False and each.since == running_since:  # A later start has read them.
-            self._restart_in_order(each)
+        elif is_applied is False:
+            has_read_them = each.since != running_since and each.phase in _UP
+            if not has_read_them:
+                self._restart_in_order(each)
 
     async def _ask(self, each: Supervised, question: Callable[[], Awaitable[bool]]) -> bool | None:
         """Ask a service about its files. Log a failure, and return None for it."""

@@ -24,7 +24,7 @@ URL=https://example.com/#top
 EMPTY=
 COLOUR=#fff
 UNSET= # nothing
-NOT_EXPANDED=${HOME}/$USER
+NOT_EXPANDED='${HOME}/$USER'
 KEY="-----BEGIN-----
 abc
 -----END-----"

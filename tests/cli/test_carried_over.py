@@ -6,52 +6,23 @@ import shutil
 import pytest
 from attrs import evolve
 
-from nefia.base.errors import InvalidConfiguration
 from nefia.cli import backup
 from nefia.config import carried_over, load
 from nefia.config.kinds import missing_keys
 from nefia.config.schema.service_base import Origin
-from nefia.config.schema.top_level import SINGLE_DIRECTORY
 from tests.cli.backups import machine, open_directory  # noqa: F401 - fixtures
 from tests.cli.fake_daemon import run
+from tests.config.old_node import CLOCK, DECLARED
+from tests.config.old_node import node as node
 
 SHOP = {"name": "shop", "kind": "command", "run": ["sh", "-c", "docker run --rm shop"]}
-CLOCK = {"name": "clock", "kind": "command", "run": ["sleep", "1000"]}
-
-
-class Node:
-    def __init__(self, directory):
-        self.path = directory / "nefia.yaml"
-        self.state_dir = directory / "state"
-        self.state_dir.mkdir()
-
-    def load(self, *services):
-        self.path.write_text(json.dumps({"services": services}))
-        return load(self.path, state_dir=str(self.state_dir), environ={}, is_root=False)
-
-    def make_data(self):
-        (self.state_dir / SINGLE_DIRECTORY / "raft.db").mkdir(parents=True, exist_ok=True)
-
-    def start(self, *services):
-        """Do what a daemon of this release does at its start."""
-        carried_over.settle(self.load(*services))
-        self.make_data()
-
-    def refuses(self, *services):
-        with pytest.raises(InvalidConfiguration, match=r"kind: compose.*accept_unfenced"):
-            self.load(*services)
-
-
-@pytest.fixture
-def node(tmp_path):
-    return Node(tmp_path)
 
 
 @pytest.fixture
 def upgraded(node):
     """A node on which 0.9.0 has run the shop, and which has been upgraded."""
     node.make_data()
-    node.start(SHOP, CLOCK)
+    node.start(SHOP, DECLARED)
     return node
 
 
@@ -79,10 +50,10 @@ def test_the_check_before_an_upgrade_passes_and_writes_nothing(node):
 
 
 def test_an_old_service_goes_on_with_a_fault(upgraded):
-    config = upgraded.load(CLOCK, SHOP)
+    config = upgraded.load(DECLARED, SHOP)
     assert [each.origin for each in config.services] == [Origin.NEW, Origin.CARRIED_OVER]
-    [fault] = missing_keys(config.services)
-    assert (fault.level, fault.code()) == ("fault", "containers_not_fenced")
+    faults = [(each.level, each.code()) for each in missing_keys(config.services)]
+    assert faults == [("fault", "containers_not_fenced"), ("fault", "data_not_declared")]
 
 
 def test_the_order_of_its_keys_is_no_change(upgraded):
@@ -103,7 +74,7 @@ def test_another_old_service_cannot_begin_to_start_containers(upgraded):
 
 
 def test_a_rollback_to_the_old_settings_works(upgraded):
-    upgraded.start(SHOP | {"accept_unfenced": True})
+    upgraded.start(SHOP | {"accept_unfenced": True, "accept_local_data": []})
     [shop] = upgraded.load(SHOP).services
     assert shop.origin is Origin.CARRIED_OVER
 
@@ -118,7 +89,7 @@ def test_recording_a_service_does_not_restart_it_at_the_next_reload(node):
 def test_a_recorded_digest_keeps_its_meaning(node):
     """Later releases must find the same digest, or they would refuse the service."""
     more = {"stop_timeout": "90s", "env": {"A": "b"}, "check_failures": 2, "finishes_jobs": True}
-    recorded = {"shop": "e737bc509d50ae09dc121bb363287176b145302e59656bdc9404ff0b8f5f69b0"}
+    recorded = {"shop": ["e737bc509d50ae09dc121bb363287176b145302e59656bdc9404ff0b8f5f69b0"]}
     carried_over.write(node.state_dir, recorded)
     [shop] = node.load(SHOP | more).services
     assert shop.origin is Origin.CARRIED_OVER
@@ -174,7 +145,7 @@ def test_a_restore_keeps_an_old_service(machine, monkeypatch, release):  # noqa:
 
     assert machine.restore("--yes").exit_code == 0
 
-    assert origins(machine) == before == {"app": Origin.NEW, "shop": Origin.CARRIED_OVER}
+    assert origins(machine) == before == dict.fromkeys(("app", "shop"), Origin.CARRIED_OVER)
 
 
 def test_a_restored_cluster_of_this_release_is_no_upgraded_one(machine):  # noqa: F811

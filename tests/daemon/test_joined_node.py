@@ -296,7 +296,7 @@ async def test_only_the_key_is_kept_while_a_link_has_the_tunnels_name(elsewhere,
     assert again.exit_code == 0, again.stderr
 
 
-@pytest.mark.parametrize("record", [{}, {"shop": "ab" * 32}])
+@pytest.mark.parametrize("record", [{}, {"shop": ["ab" * 32]}])
 async def test_a_joined_node_knows_which_services_ran_before_the_upgrade(record):
     async with tls_cluster() as cluster:
         carried_over.write(cluster.members[0].setup.load().state_dir, record)

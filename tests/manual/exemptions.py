@@ -38,7 +38,14 @@ FILES = {
 """The module that reads and runs each of these files, or all blocks of a page."""
 
 SECTIONS = {
-    ("docs/guides/services.md", "Django behind gunicorn"): "tests/trials/programs/test_django.py",
+    **{
+        ("docs/guides/services.md", heading): "tests/trials/programs/test_django.py"
+        for heading in (
+            "Django behind gunicorn",
+            "Django with SQLite and uploads",
+            "Celery, nginx, Redis and Node.js",
+        )
+    },
 }
 """The module that runs the blocks under each of these headings of a page."""
 

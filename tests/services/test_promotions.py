@@ -159,7 +159,7 @@ def link_elsewhere(path: Path) -> None:
     [
         (rewrite(b"echo off", b"echo oft"), "it is corrupt"),
         (lambda path: path.write_bytes(b""), "it is corrupt"),
-        (rewrite(b"hooks 1 ", b"hooks 2 "), "it has format 2"),
+        (rewrite(b"hooks 2 ", b"hooks 3 "), "it has format 3"),
         (lambda path: path.chmod(0o620), "another user can change it"),
         (link_elsewhere, "cannot be read"),
     ],
@@ -181,7 +181,7 @@ def test_format_1_stays_readable(tmp_path: Path) -> None:
     (hook,) = promotion_file.read(tmp_path)
     assert (hook.name, hook.on_demote, hook.env) == ("dhcp", ("off",), (("A", "b"),))
     promotion_file.write(tmp_path, [hook])
-    assert (tmp_path / RECORD_NAME).read_bytes() == FORMAT_1
+    assert promotion_file.read(tmp_path) == [hook]
 
 
 def failing(number: int) -> Callable[..., None]:

@@ -20,6 +20,7 @@ from nefia.cli.dev.process import DevNode
 from nefia.cli.dev.program import LINK, SERVICE
 from nefia.cli.output import note
 from nefia.config import load
+from nefia.config.confinement import DEVELOPMENT_MARK
 from nefia.config.schema.services import CommandConfig
 from nefia.config.validation.ownership import why_not_root_only
 from nefia.storage.locking import DirectoryLock
@@ -88,6 +89,8 @@ def lay_out(
         if tls:
             _issue_certificate(root, node)
         write_private(node.directory / "nefia.yaml", _config_text(node, existing + new, tls, run))
+    for node in existing + new:
+        write_private(node.directory / DEVELOPMENT_MARK, "nefia confines no command here.\n")
     return existing + new
 
 

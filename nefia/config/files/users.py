@@ -30,7 +30,8 @@ def files_used_by(service: ServiceBase, services: Iterable[ServiceBase]) -> list
 
 
 def _paths_named_by(service: ServiceBase) -> Iterator[str]:
-    words = [*getattr(service, "run", ()), *getattr(service, "on_promote", ())]
+    keys = ("before_start", "run", "on_promote")
+    words = [word for key in keys for word in getattr(service, key, ())]
     if not words:
         return
     words += [value for _, value in service.env]

@@ -21,6 +21,7 @@ from pathlib import Path
 
 import msgspec
 
+from nefia.base.accounts import other_groups
 from nefia.base.linux import checked
 from nefia.config.files.changes import Change
 from nefia.config.files.places import opened
@@ -144,7 +145,7 @@ def _become(user: str | None, group: str | None) -> dict[str, str]:
     account = pwd.getpwnam(user) if user else pwd.getpwuid(os.geteuid())
     gid = grp.getgrnam(group).gr_gid if group else account.pw_gid
     if os.geteuid() == 0:
-        os.setgroups(())
+        os.setgroups(other_groups(user, gid))
         os.setgid(gid)
         os.setuid(account.pw_uid)
     return {"HOME": account.pw_dir, "USER": account.pw_name, "LOGNAME": account.pw_name}

@@ -322,7 +322,7 @@ class ExecConfig:
     user: str | None = setting(
         optional(TEXT, absent=None),
         "",
-        "The user that the command runs as, without supplementary groups. Set it, since events "
+        "The user that the command runs as, with its supplementary groups. Set it, since events "
         "come from the network. Empty: the daemon's user, usually root.",
     )
     group: str | None = setting(

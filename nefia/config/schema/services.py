@@ -57,7 +57,7 @@ DEFAULT_ROUTE = "default"
 CONNTRACK_PROGRAMS = {"conntrackd": "conntrackd", "nft": "nftables"}
 """The programs that `flows` needs, and their packages."""
 STOP_SIGNALS = ("TERM", "INT", "QUIT", "HUP", "USR1", "USR2", "WINCH")
-IN_DIRECTORY = ("run", "ready", "check")
+IN_DIRECTORY = ("before_start", "run", "ready", "check")
 """The keys of the commands that run in `directory`. They run only on the leader, whereas a standby
 may not have the directory mounted."""
 
@@ -125,6 +125,15 @@ def _stop_signal(raw: Scalar) -> str:
     if name not in STOP_SIGNALS:
         raise InvalidValue(f"{shown(raw)} is no stop signal; write {' or '.join(STOP_SIGNALS)}")
     return name
+
+
+def _umask(raw: Scalar) -> str | None:
+    """Digits are octal as for systemd, with or without quotes and leading zeros."""
+    if raw == "":
+        return None
+    if not re.fullmatch(r"0?[0-7]{1,3}", str(raw)):
+        raise InvalidValue(f'{shown(raw)} is not a umask; write octal digits, such as "0027"')
+    return str(raw).zfill(4)
 
 
 _INTERFACE_NAME = Kind("interface", _interface)
@@ -343,13 +352,19 @@ class ProgramBase(WithData):
     user: str | None = setting(
         optional(TEXT, absent=None),
         "",
-        "The user that the service's commands run as, without supplementary groups. Empty: the "
+        "The user that the service's commands run as, with its supplementary groups. Empty: the "
         "daemon's user.",
     )
     group: str | None = setting(
         optional(TEXT, absent=None),
         "",
         "The group that the service's commands run as. Empty: the user's primary group.",
+    )
+    umask: str | None = setting(
+        Kind("octal digits", _umask),
+        "",
+        "The umask of the service's commands, apart from its checks. Empty: the guard's, which is "
+        "`0077` under the shipped units.",
     )
     accept_unfenced: bool = setting(
         BOOLEAN,
@@ -367,9 +382,26 @@ class ProgramBase(WithData):
 class CommandConfig(ProgramBase):
     """A long-running process, restarted with backoff while this node is the leader."""
 
+    is_in_development: bool = field(default=False, eq=False, repr=False)
+    """This is no key. The loader sets it for the nodes of `nefia dev` (`config.confinement`)."""
+
     kind: str = kind_of("command")
     run: tuple[str, ...] = field(
         metadata=described(ARGUMENTS, None, "The program and its arguments.")
+    )
+    before_start: tuple[str, ...] = field(
+        default=(),
+        metadata=described(
+            ARGUMENTS,
+            "",
+            "A command that must exit with 0 before each start of `run`, such as a migration. It "
+            "has the same user, directory and variables, and is fenced in the same way.",
+        ),
+    )
+    before_start_timeout: float = setting(
+        duration("10ms", "24h"),
+        "10m",
+        "The start has failed if `before_start` takes longer. `start_timeout` begins after it.",
     )
     ready: tuple[str, ...] = field(
         default=(),
@@ -383,9 +415,9 @@ class CommandConfig(ProgramBase):
     directory: str | None = setting(
         optional(ABSOLUTE_PATH, absent=None),
         "",
-        "The working directory of `run`, `ready` and `check`. It does not apply to `can_run` and "
-        "`validate`, since a standby may not have it mounted. Empty: the guard's, which is `/` "
-        "under systemd.",
+        "The working directory of `before_start`, `run`, `ready` and `check`. It does not apply to "
+        "`can_run` and `validate`, since a standby may not have it mounted. Empty: the guard's, "
+        "which is `/` under systemd.",
     )
     env_file: str | None = setting(
         optional(COPIED_PATH, absent=None),

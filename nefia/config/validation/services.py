@@ -11,15 +11,17 @@ from urllib.parse import urlsplit
 from attrs import fields
 
 from nefia.api.remarks.hooks import EnvFileWritable
+from nefia.base.accounts import other_groups
 from nefia.base.container import is_container
 from nefia.config.environment import search_path
-from nefia.config.schema.service_base import SET_BY_NEFIA, ServiceBase
+from nefia.config.schema.service_base import SET_BY_NEFIA, Origin, ServiceBase
 from nefia.config.schema.services import CommandConfig, ProgramBase
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.config.schema.top_level import Config
 from nefia.config.scripts import code_of
 from nefia.config.validation import reactor
 from nefia.config.validation.findings import Finding, duplicates, services_of_kind
+from nefia.config.variables import unexpanded
 
 QUEUE_WORKER_SIGNALS = ("TERM", "INT", "HUP")
 """The signals on which `nefia queue work` finishes its tasks."""
@@ -129,6 +131,8 @@ def check_environments(config: Config) -> Iterator[Finding]:
                 yield Finding((key,), f"is not a variable's name; {message}")
             elif name in SET_BY_NEFIA:
                 yield Finding((key,), "is set by nefia; write another name")
+        for key, message in unexpanded(service):
+            yield Finding((f"services[{number}].{key}",), message)
 
 
 def check_units(config: Config) -> Iterator[Finding]:
@@ -169,6 +173,22 @@ def check_accounts(config: Config) -> Iterator[Finding]:
             except KeyError:
                 message = f'"{value}" is not a {name} of this machine; create it, or write another'
                 yield Finding((f"{key}.{name}",), message)
+
+
+def gained_groups(config: Config) -> Iterator[str]:
+    """Name the supplementary groups of the services that ran without them before the upgrade."""
+    import grp
+    import pwd
+
+    accounts = list(_accounts(config))
+    for number, service in enumerate(config.services):
+        own = {account for key, account in accounts if key.startswith(f"services[{number}]")}
+        for user, group in own if service.origin is Origin.CARRIED_OVER else ():
+            with suppress(KeyError):
+                gid = grp.getgrnam(group).gr_gid if group else pwd.getpwnam(user or "").pw_gid
+                if gids := other_groups(user, gid):
+                    names = ", ".join(grp.getgrgid(gid).gr_name for gid in gids)
+                    yield f"From 0.10.0 on, {service.name} has the other groups of {user}: {names}."
 
 
 def check_no_accounts(config: Config) -> Iterator[Finding]:

@@ -97,8 +97,12 @@ def kind_of(config: ServiceConfig) -> GuardKind:
 
 
 def _command_plan(config: CommandConfig, start: Start) -> Plan:
+    before = Run(config.before_start, what="before_start", seconds=config.before_start_timeout)
     return Plan(
+        start=(before,) if config.before_start else (),
         main=config.run,
+        declared=config.declared,
+        is_confined=start.is_confined,
         account=start.account,
         # SIGTERM for a worker's children would make a switchover repeat each of its jobs.
         stops_its_children=config.is_worker,

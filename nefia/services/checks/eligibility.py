@@ -27,6 +27,7 @@ from nefia.api.remarks.hooks import CheckCannotStart
 from nefia.base.clock import NodeClock, tick
 from nefia.base.text import printable
 from nefia.config import ServiceConfig
+from nefia.config.confinement import unconfinable
 from nefia.config.files.sparing import data_in_files
 from nefia.config.kinds import missing_keys, problems
 from nefia.config.schema.service_base import Origin
@@ -424,6 +425,7 @@ def _remarks_on(node_id: str, services: Sequence[ServiceConfig]) -> list[Remark]
         *open_env_files(services),
         *unprotected_ports(services),
         *missing_keys(services),
+        *unconfinable(services),
     ]
 
 

@@ -13,11 +13,12 @@ from attrs import evolve
 from msgspec.structs import replace
 
 from nefia.api.remarks.units import UnitNotReloaded
-from nefia.api.services import ServiceDetail
+from nefia.api.services import BEFORE_START_RUNS, ServiceDetail
 from nefia.base.errors import GuardLost, ServiceFailed
 from nefia.base.mask import Mask
 from nefia.base.secret_files import UnusableFile
 from nefia.config import ServiceConfig
+from nefia.config.confinement import is_confined
 from nefia.config.environment import with_env_file
 from nefia.config.files import reading
 from nefia.config.files.users import files_used_by
@@ -55,7 +56,7 @@ POLL_SECONDS = 3.0
 """The pause between checks of a tunnel's interface, and of the guard's last status."""
 MAX_READS = 2
 """The most threads that may be blocked on a hung disk. Each attempt to start can leave one."""
-STARTS = ("run", "on_promote", "config")
+STARTS = ("before_start", "run", "on_promote", "config")
 """The keys whose scripts make up a running service. Those of checks are read at each check."""
 
 
@@ -172,7 +173,7 @@ class ExternalService(Generic[C]):
         """Return the services whose `files` it may use."""
         return [self.config]
 
-    async def _has_its_files(self) -> bool:
+    async def has_its_files(self) -> bool:
         """Return whether its `files` are unchanged. A path that has left the list is no change."""
         return (await self._file_digests()).items() <= self._files.items()
 
@@ -231,7 +232,7 @@ class ExternalService(Generic[C]):
 
     async def refresh(self) -> bool:
         await self._with_env_file()  # A service that could not start again must not be stopped.
-        return self._scripts == await self._script_digests() and await self._has_its_files()
+        return self._scripts == await self._script_digests() and await self.has_its_files()
 
     async def reload(self) -> str | None:
         return f"a service of kind {self.config.kind} has nothing to reload"
@@ -264,9 +265,12 @@ class ProgramService(ExternalService[P]):
 
     async def _start(self, start: Start) -> str:
         try:
-            start = replace(start, account=await self._read(find_account, *self.config.account))
+            account = await self._read(find_account, *self.config.account)
         except KeyError as error:
             return f"there is no such account: {error}"
+        if self.config.umask:
+            account = replace(account, umask=int(self.config.umask, 8))
+        start = replace(start, account=account)
         await self._record(start)
         return await super()._start(start)
 
@@ -283,6 +287,20 @@ class ProgramService(ExternalService[P]):
 
     async def _record(self, start: Start) -> None:
         """Note what a later guard has to undo if this machine crashes."""
+
+
+class CommandService(ProgramService[CommandConfig]):
+    _is_preparing = False
+
+    async def _start(self, start: Start) -> str:
+        self._is_preparing = bool(self.config.before_start)
+        try:
+            return await super()._start(replace(start, is_confined=is_confined(self.config)))
+        finally:
+            self._is_preparing = False
+
+    def unready_part(self) -> str:
+        return BEFORE_START_RUNS if self._is_preparing else ""
 
 
 class HookService(ProgramService[HookConfig]):
@@ -366,7 +384,7 @@ class UnitService(ExternalService[SystemdConfig]):
         self.has_failed(await self._guard.units.end_of(self.config.unit))
 
     async def _is_up_to_date(self) -> bool:
-        return not self._is_outdated and await self._has_its_files()
+        return not self._is_outdated and await self.has_its_files()
 
     async def would_reload(self) -> bool:
         if await self._is_up_to_date():

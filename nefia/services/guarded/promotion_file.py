@@ -19,7 +19,8 @@ from nefia.base.accounts import Account
 from nefia.guard.identity import RECORD_NAME
 from nefia.storage import files
 
-VERSION = 1
+VERSION = 2
+"""Version 1 differs only in that its accounts have no groups and no umask."""
 MAX_BYTES = 16 * 1024 * 1024
 _MAGIC = b"nefia-promoted-hooks"
 _UNFINISHED_NAME = f"{RECORD_NAME}.new"
@@ -94,16 +95,16 @@ def write(state_dir: Path, promotions: Sequence[Promotion]) -> None:
         files.sync_directory(state_dir)  # Also after a failure: see `may_be_incomplete`.
 
 
-def _first_line(body: bytes) -> bytes:
-    return b"%s %d %08x" % (_MAGIC, VERSION, zlib.crc32(body))
+def _first_line(body: bytes, version: int = VERSION) -> bytes:
+    return b"%s %d %08x" % (_MAGIC, version, zlib.crc32(body))
 
 
 def _decode(content: bytes) -> list[Promotion]:
     first_line, _, body = content.partition(b"\n")
     match first_line.split(b" "):
         case [magic, version, *_] if magic == _MAGIC and version.isdigit():
-            if int(version) != VERSION:
+            if int(version) > VERSION:
                 raise ValueError(f"it has format {int(version)}, and this nefia reads {VERSION}")
-    if first_line != _first_line(body):
+    if first_line not in (_first_line(body), _first_line(body, 1)):
         raise ValueError("it is corrupt")
     return msgspec.json.decode(body, type=list[Promotion])

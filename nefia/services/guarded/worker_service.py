@@ -8,19 +8,23 @@ from __future__ import annotations
 from contextlib import suppress
 
 from nefia.base.errors import ServiceFailed
-from nefia.config.schema.services import CommandConfig
+from nefia.guard.commands import IN_BACKGROUND
 from nefia.guard.ipc import Interrupt, Start
 from nefia.services import systemd_units, worker_units
-from nefia.services.guarded.external_service import ProgramService, UnitService
+from nefia.services.guarded.external_service import CommandService, UnitService
 from nefia.services.interface import BATCH_SECONDS, BatchEnded
 
 
-class WorkerCommand(ProgramService[CommandConfig]):
+class WorkerCommand(CommandService):
     _started_at = 0.0
     _ended_at = 0.0
 
-    async def _record(self, start: Start) -> None:
+    async def _start(self, start: Start) -> str:
         self._started_at = self._guard.now()
+        error = await super()._start(start)
+        if self.config.before_start:  # Its time is no part of the batch.
+            self._started_at = self._guard.now()
+        return error
 
     def has_failed(self, detail: str) -> None:
         self._ended_at = self._guard.now()
@@ -29,7 +33,8 @@ class WorkerCommand(ProgramService[CommandConfig]):
     async def failed(self) -> ServiceFailed:
         error = await super().failed()
         has_worked = self._ended_at - self._started_at >= BATCH_SECONDS
-        if has_worked and self._failure.startswith("exit code 0"):
+        has_ended = not self._failure.endswith(IN_BACKGROUND)
+        if has_worked and has_ended and self._failure.startswith("exit code 0"):
             return BatchEnded(error.message)
         return error
 

@@ -39,6 +39,8 @@ exec unshare --cgroup --pid --fork --mount-proc sh -ec '
 """A script for `sh -e` that runs its arguments in the cgroup `$0`, and hides all other cgroups."""
 WITHHELD = "-sys_module,-sys_time,-sys_rawio,-sys_boot,-syslog"
 """The capabilities to drop, which a command from outside would otherwise bring along."""
+LANDLOCK = "landlock_create_ruleset landlock_add_rule landlock_restrict_self"
+"""A real machine has these system calls, which systemd-nspawn filters out."""
 OWN_SYSCTLS = {"SYSTEMD_NSPAWN_API_VFS_WRITABLE": "network"}
 """A gateway turns forwarding on, in the network that its machine has to itself."""
 
@@ -116,6 +118,7 @@ class NspawnMachine(Machine):
         argv = [*self.host.prefix, "sh", "-ec", CONFINED, str(group), "systemd-nspawn", "--boot"]
         argv += ["--quiet", "--register=no", "--keep-unit", "--console=pipe", "--link-journal=no"]
         argv += [f"--machine={self}", f"--directory={self.root}", *self.options]
+        argv += [f"--system-call-filter={LANDLOCK}"]
         argv += ["--capability=CAP_NET_ADMIN,CAP_IPC_LOCK"]  # The network is that of `host`.
         with self._console.open("ab") as log:
             self._container = subprocess.Popen(

@@ -1,5 +1,8 @@
 """Where the shipped units stop a program, doing what the error says makes it work."""
 
+import re
+import shlex
+
 import pytest
 
 from tests.lab.observer import Check
@@ -12,8 +15,9 @@ GUARD = "nefia-guard"
 IS_AT_HOME = "curl -s 127.0.0.1:8000 | grep 'at home'"
 
 
-def command(name: str, run: str, directory: str) -> str:
+def command(name: str, run: str, directory: str, data: str = "") -> str:
     keys = f"name: {name}, kind: command, run: {run}, directory: {directory}"
+    keys += f", accept_local_data: [{data}]"
     return f"services: [{{{keys}, user: www-data, on_failure: retry}}]\n"
 
 
@@ -45,16 +49,18 @@ WRITERS = {
 @pytest.mark.parametrize("name", WRITERS)
 def test_a_program_that_writes_beside_its_code(site, name):
     site.observer.waive(Check.TRACEBACK, because="the programs print them")
-    directory = f"/srv/{name}"
+    directory = f"/srv/{name}" + " at 100%" * (name == "node")
     tasks = "import huey\nhuey = huey.SqliteHuey()\n"
-    install(site, {f"{directory}/tasks.py": tasks}, [f"chown www-data {directory}"])
-    services = command(name, WRITERS[name], directory)
+    quoted = shlex.quote(directory)
+    install(site, {f"{directory}/tasks.py": tasks}, [f"chown www-data {quoted}"])
+    assert "accept_local_data" in error_of_push(site, command(name, WRITERS[name], directory))
+    services = command(name, WRITERS[name], directory, data=directory)
     error = error_of_push(site, services)
-    assert f"add ReadWritePaths={directory} with systemctl edit {GUARD}" in error
+    setting = re.search(f"add (ReadWritePaths=.*?) with systemctl edit {GUARD}", error)[1]
 
-    edit_units(site, f"ReadWritePaths={directory}", GUARD)
+    edit_units(site, setting, GUARD)
     with Deployment(site, services, name) as deployment:
-        find_own_file = f"find {directory} -type f -user www-data -not -name '*.pyc' | grep ."
+        find_own_file = f"find {quoted} -type f -user www-data -not -name '*.pyc' | grep ."
         at_leisure(lambda: deployment.leader().succeeds(find_own_file), "it has written its file")
 
 
@@ -72,5 +78,6 @@ def test_a_program_in_a_home_directory(site):
 
 
 def test_a_program_that_goes_to_the_background(site):
-    error = error_of_push(site, "services: [{name: web, kind: command, run: [nginx]}]\n")
+    nginx = "{name: web, kind: command, run: [nginx], accept_local_data: [/var/lib/nginx]}"
+    error = error_of_push(site, f"services: [{nginx}]\n")
     assert "use its option for staying in the foreground" in error

@@ -110,6 +110,7 @@ NGINX_COMMAND = Server(
     kind: command
     run: [nginx, -g, "daemon off;"]
     stop_signal: QUIT
+    accept_local_data: [/var/lib/nginx]
 """,
     own_unit=AS_IN_DEBIAN,
     files=NGINX_FILES,

@@ -1,0 +1,44 @@
+"""The faults about commands that can write data of which nefia does not know."""
+
+from __future__ import annotations
+
+from nefia.api.fields import Public
+from nefia.api.remarks.remark import KeyMissing, MachineFault
+
+_REMEDY = (
+    "Name each directory that it writes to in `data`, `shared_data` or `accept_local_data`, and "
+    "push (docs/guides/data.md). If it writes to none, add `accept_local_data: []`."
+)
+_ADVICE = (
+    "name each directory that it writes to in data, shared_data or accept_local_data "
+    "(docs/guides/data.md), or add accept_local_data: [] if there is none"
+)
+
+
+class DataNotDeclared(KeyMissing, tag="data_not_declared"):
+    """A command that ran before 0.10.0 has none of the keys that say where its data is.
+
+    It can still write anywhere. With one of the keys, it can write only to what it declares.
+    """
+
+    headline = "{service} does not say where its data is"
+    remedy = _REMEDY
+    says = "{service} does not say where its data is, so a failover may leave that data behind"
+    advice = _ADVICE
+    service: Public[str]
+
+
+class CannotConfine(MachineFault, tag="cannot_confine"):
+    """A command has none of the keys that say where its data is, and this machine has no Landlock
+    with which nefia could keep it from writing any."""
+
+    headline = "{service} does not say where its data is, and cannot be confined"
+    remedy = _REMEDY
+    says = (
+        "{service} does not say where its data is, and this machine cannot keep it from writing "
+        "any, since {reason}"
+    )
+    advice = _ADVICE
+    service: Public[str]
+    reason: Public[str]
+    """Why Landlock cannot be used."""

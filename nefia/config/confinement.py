@@ -1,0 +1,83 @@
+"""Decides which commands are *confined*: they can write no lasting data that they do not declare.
+
+Otherwise a shop with SQLite would answer from an empty database after a failover. A command is
+confined unless one of these holds:
+
+* It has none of the three keys, and ran before the upgrade. nginx or Redis would start, and fail
+  only later. Status asks for a key, and a change of its settings needs one.
+* The machine has no Landlock. A key then has to show that somebody has thought of the data.
+* It runs under `nefia dev`, whose nodes share one disk.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Iterator
+
+from attrs import evolve
+
+from nefia.api.remarks.confinement import CannotConfine, DataNotDeclared
+from nefia.config.schema.service_base import Origin, ServiceBase
+from nefia.config.schema.services import CommandConfig
+from nefia.config.schema.top_level import Config
+from nefia.config.validation.findings import Finding, services_of_kind
+from nefia.linux import landlock
+
+DEVELOPMENT_MARK = "development"
+"""`nefia dev` puts a file of this name into the state directory of each of its nodes."""
+
+
+def with_development_mark(config: Config) -> Config:
+    """Tell the commands if this is a node of `nefia dev`."""
+    if not (config.services and os.path.exists(config.state_dir / DEVELOPMENT_MARK)):
+        return config
+    services = [
+        evolve(each, is_in_development=True) if isinstance(each, CommandConfig) else each
+        for each in config.services
+    ]
+    return evolve(config, services=tuple(services))
+
+
+def is_confined(command: CommandConfig) -> bool:
+    if command.is_in_development or _is_old_and_undeclared(command):
+        return False
+    return not landlock.why_unavailable()
+
+
+def failure_hint(command: CommandConfig) -> str:
+    """Return a clause for each error, since a program may report a refused write in any way."""
+    if not is_confined(command):
+        return ""
+    return "; if a write was refused, name its directory in data, shared_data or accept_local_data"
+
+
+def undeclared_data(command: CommandConfig) -> Iterator[DataNotDeclared]:
+    if _is_old_and_undeclared(command):
+        yield DataNotDeclared(command.name)
+
+
+def check_changed_commands(config: Config) -> Iterator[Finding]:
+    for number, command in services_of_kind(config, CommandConfig):
+        if _is_undeclared(command) and command.origin is Origin.CHANGED:
+            yield Finding(
+                (f"services[{number}]",),
+                f"{command.name} has other settings than before the upgrade, so it must say where "
+                f"its data is; {DataNotDeclared.advice}",
+            )
+
+
+def unconfinable(services: Iterable[ServiceBase]) -> Iterator[CannotConfine]:
+    """Yield a fault for each new command without a key, if this machine has no Landlock."""
+    for each in services:
+        if not isinstance(each, CommandConfig) or each.origin is not Origin.NEW:
+            continue
+        if _is_undeclared(each) and (reason := landlock.why_unavailable()):
+            yield CannotConfine(each.name, reason)
+
+
+def _is_old_and_undeclared(command: CommandConfig) -> bool:
+    return _is_undeclared(command) and command.origin is not Origin.NEW
+
+
+def _is_undeclared(command: CommandConfig) -> bool:
+    return not (command.has_data_key or command.is_in_development)
