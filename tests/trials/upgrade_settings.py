@@ -26,6 +26,12 @@ PORTAL = {
     "url": "https://vpn.example.com",
     "listen": "unix:/run/nefia-portal.sock",
 }
+NO_DATA = {"accept_local_data": []}
+ORDERS = ("sh", "-ec", "while :; do date > /var/lib/orders/last; sleep 0.2; done")
+DECLARE_NO_DATA = (
+    """sed -i '/local_data/!s/"kind": "command"/&, "accept_local_data": []/' """
+    "/etc/nefia/nefia.yaml"
+)
 RULES = [{"name": "all", "match": {"type": "a"}, "do": [{"action": "enqueue", "queue": "events"}]}]
 
 
@@ -238,7 +244,9 @@ ACCEPTED = {
         ),
         fault="containers_not_fenced",
         cure=Change(
-            services=[command("shop", "docker", "run", "--rm", "shop", accept_unfenced=True)]
+            services=[
+                command("shop", "docker", "run", "--rm", "shop", accept_unfenced=True) | NO_DATA
+            ]
         ),
     ),
     "readable-file": Accepted(
@@ -282,13 +290,14 @@ ACCEPTED = {
     "local-data": Accepted(
         Change(
             on_each="install -d -o nobody /var/lib/orders",
+            services=[command("orders", *ORDERS, user="nobody")],
+        ),
+        fault="data_not_declared",
+        cure=Change(
             services=[
-                command(
-                    "orders",
-                    *("sh", "-ec", "while :; do date > /var/lib/orders/last; sleep 0.2; done"),
-                    user="nobody",
-                )
+                command("orders", *ORDERS, user="nobody", accept_local_data=["/var/lib/orders"])
             ],
+            on_first=f"{DECLARE_NO_DATA} && {PUSH}",
         ),
         still_works="rm /var/lib/orders/last && sleep 2 && test -e /var/lib/orders/last",
     ),
