@@ -161,8 +161,8 @@ class Choices:
             return tuple([self.value("id", str) for _ in range(self.of((1, 2, 3, 0)))])
         if name in ACCESS_PARTS:
             return self.of(ACCESS_PARTS[name])
-        if name == "steps":
-            kinds = get_args(commands.Step)
+        if name in ("steps", "changes"):
+            kinds = get_args(commands.Step if name == "steps" else commands.ChangeOfAccess)
             return tuple([self.part(self.of(kinds)) for _ in range(self.of((2, 1, 3, 0)))])
         if name == "in_file":
             return self.part(TunnelPeer) if self.happens() else None
