@@ -137,6 +137,8 @@ class Leader:
         self._heartbeat_due = self._repeat_due = self._silent_due = raft.now
         self._confirmed_round = 0
         """The newest round that a majority has answered. It is at most `rounds.latest`."""
+        self._quickest: list[str] = []
+        """The followers whose answers have confirmed that round."""
         self._quorum_deadline = raft.now + raft.options.leader_lease
         """When the leader steps down because no majority has answered for a lease (6.2)."""
         self._confirmed_at = -math.inf
@@ -240,7 +242,7 @@ class Leader:
             self._begin_round()
         if now >= self._repeat_due and not self._is_confirmed:
             self._repeat_round()
-        elif now >= self._silent_due:  # Frequent reads keep the heartbeat from ever being due.
+        elif now >= self._silent_due:
             self._repeat_to_silent()
 
     def _repeat_round(self) -> None:
@@ -296,7 +298,10 @@ class Leader:
         """Find the newest round that a majority has answered, renew the lease and answer reads."""
         acked = {node_id: p.acked_round for node_id, p in self.progress.items()}
         acked[self.raft.node_id] = self.rounds.latest
-        self._confirmed_round = agreed_value(self._voters, self.repairs.counted(acked))
+        confirmed = agreed_value(self._voters, self.repairs.counted(acked))
+        if confirmed != self._confirmed_round:
+            self._quickest = [it for it in self._followers if acked.get(it, 0) >= confirmed]
+        self._confirmed_round = confirmed
         begun_at = self.rounds.begun_at(self._confirmed_round)
         if self._voters <= {self.raft.node_id}:
             begun_at = self.raft.now
@@ -553,7 +558,21 @@ class Leader:
         index = max(self.raft.commit_index, self.term_start)
         self._reads.append(_Read(token, index, self.rounds.latest + 1))
         if self._is_confirmed:
-            self._begin_round()
+            self._begin_round_for_reads()
+
+    def _begin_round_for_reads(self) -> None:
+        """Ask only the followers that were the quickest last time, since they make a majority.
+
+        Each further answer would cost the leader as much as the first. The other followers get the
+        regular heartbeats, and this round too if it has to be repeated.
+        """
+        now = self.raft.now
+        self.rounds.begin(now)
+        self._repeat_due = now + self.raft.options.repeat_interval
+        for node_id in self._quickest:
+            if progress := self.progress.get(node_id):
+                self._send_append(node_id, progress, progress.match_index, ())
+        self._confirm()
 
     def _answer_reads(self) -> None:
         if self.raft.commit_index < self.term_start:
@@ -562,7 +581,7 @@ class Leader:
             read = self._reads.popleft()
             self.raft.effects.reads.append(ReadReady(read.token, read.index))
         if self._reads and self._is_confirmed:
-            self._begin_round()
+            self._begin_round_for_reads()
 
     # Membership (4.1, 4.2).
 

@@ -89,7 +89,7 @@ def test_one_silent_follower_gets_a_datagram_a_round() -> None:
     assert 7 <= len(repeats) <= 10
 
 
-def test_it_gets_them_also_while_reads_begin_all_rounds() -> None:
+def test_it_gets_them_also_while_reads_begin_rounds() -> None:
     cluster, leader = led_by_a()
     cluster.cut("c", "ab")
     for token in range(50):

@@ -141,7 +141,8 @@ def test_a_slow_successor_does_not_slow_down_the_writes():
 def test_heartbeats_do_not_wait():
     cluster = busy()
     write(cluster)
-    cluster["a"].read(cluster.now, token=1)  # A read begins a round of heartbeats.
+    cluster["a"].leader._heartbeat_due = cluster.now
+    cluster["a"].tick(cluster.now)
     assert sorted(message.recipient for message in cluster.collect("a")) == ["b", "c"]
 
 
