@@ -260,7 +260,7 @@ def restore(
     question = "Replace all sessions, tasks, kv keys and tunnel peers?"
     confirm(question, yes=yes, refusal=RecoveryRefused)
     restore_id = os.urandom(RESTORE_ID_BYTES).hex()
-    with opened(file) as (_, records):
+    with opened(file, check=False) as (_, records):  # `steps` checks them.
         made = steps(restore_id, records, info.place.term, kept)
         for number, step in enumerate(made):
             send = partial(setup.call, SnapshotRestore(encode_step(step), old_rights))

@@ -29,7 +29,7 @@ def changes(
     consistency = "local" if dry_run else "linearizable"  # A dry run needs no leader.
     pages = with_retries(partial(all_pages, setup, SnapshotRecords(), consistency=consistency))
     present = [RECORDS.decode(b64decode(each)) for each in pages.result.records]
-    with opened(file) as (_, records):
+    with opened(file, check=False) as (_, records):
         saved = [record for _, record in records if is_restored(record)]
     of_tunnels = [each for each in saved if isinstance(each, TunnelRecord)]
     sent: list[Record] = [each for each in saved if not isinstance(each, TunnelRecord)]

@@ -13,6 +13,8 @@ from collections.abc import Iterable, Iterator
 from nefia.base.errors import DataDamaged, InvalidArgument, TooLarge
 from nefia.state.commands import OWN_QUEUE_PREFIX
 from nefia.state.records import (
+    DEAD,
+    LEASED,
     Counters,
     DeadTaskFate,
     Event,
@@ -23,7 +25,6 @@ from nefia.state.records import (
     Session,
     Slot,
     Task,
-    TaskState,
     TunnelPeer,
 )
 from nefia.state.tunnels.peers import find_conflict
@@ -60,13 +61,11 @@ class Consistency:
                 raise InvalidArgument(f"Session {session.id} was used after the snapshot.")
             self._sessions.add(session.id)
         for task in tasks:
-            self._check_task(task)
+            self.check_task(task)
 
     def check_next(self, record: Record) -> None:
-        """Check the next record of a snapshot, of any class."""
+        """Check the next record of a snapshot, of any class but `Task`."""
         match record:
-            case Task():
-                self.check((), (record,))
             case Period():
                 self.check_period(record)
             case DeadTaskFate():
@@ -117,7 +116,7 @@ class Consistency:
             raise InvalidArgument(f"Event {event.number} follows event {self._newest_event}.")
         self._newest_event = event.number
 
-    def _check_task(self, task: Task) -> None:
+    def check_task(self, task: Task) -> None:
         number = task.number
         if not self._newest_task < number <= self._last_task:
             raise InvalidArgument(f"Task {number} comes twice, too late, or from the future.")
@@ -126,11 +125,11 @@ class Consistency:
             raise InvalidArgument(f"Task {number} is in no queue.")
         if task.updated_ms > self._time_ms or task.token > self._last_token:
             raise InvalidArgument(f"Task {number} was changed after the snapshot.")
-        if task.state is TaskState.LEASED:
+        if task.state is LEASED:
             if task.token in self._tokens:
                 raise InvalidArgument(f"Task {number} is leased under the token of another.")
             self._tokens.add(task.token)
-        elif task.state is TaskState.DEAD and not task.queue.startswith(OWN_QUEUE_PREFIX):
+        elif task.state is DEAD and not task.queue.startswith(OWN_QUEUE_PREFIX):
             self._dead.add(number)
         if task.key and not task.is_finished:
             place = task.queue, task.key
@@ -162,12 +161,14 @@ def _checked(
     peers: list[TunnelPeer] = []
     for kind, record in records:
         record.check()
-        # Tasks must come in ascending order, which rules out duplicates without a huge set.
-        if type(record) is not Task:
+        if type(record) is Task:
+            # Tasks must come in ascending order, which rules out duplicates without a huge set.
+            consistency.check_task(record)
+        else:
             check_unique(record, keys[type(record)])
-        consistency.check_next(record)
-        if isinstance(record, TunnelPeer):
-            peers.append(record)
+            consistency.check_next(record)
+            if isinstance(record, TunnelPeer):
+                peers.append(record)
         yield kind, record
     if clash := find_conflict(peers, counters.time_ms):
         raise InvalidArgument(clash)

@@ -172,12 +172,12 @@ def _parts(
     size_bytes = 0
     for _, record in records:
         match record:
-            case Session():
-                sessions.append(record)
-                size_bytes += record.size_bytes
             case Task():
                 tasks.append(record)
                 size_bytes += len(record.payload) + len(record.result) + len(record.error)
+            case Session():
+                sessions.append(record)
+                size_bytes += record.size_bytes
             case Period():
                 periods.append(record)
                 size_bytes += len(record.schedule)

@@ -100,7 +100,8 @@ _skip_json = msgspec.json.Decoder(msgspec.Raw).decode
 
 def json_text(label: str, text: bytes, limit_bytes: int) -> None:
     """Check that `text` is JSON in UTF-8. Skipping it takes a third of the time of parsing it."""
-    at_most(label, len(text), limit_bytes)
+    if len(text) > limit_bytes:  # This spares every task a call.
+        at_most(label, len(text), limit_bytes)
     try:
         _skip_json(text)
         if not text.isascii():
@@ -119,6 +120,8 @@ def json_depth(label: str, text: bytes) -> None:
 
     Call this before `json_text`, since the depth at which a parser gives up depends on the Python.
     """
+    if len(text) <= MAX_LEVELS:
+        return
     brackets = text.count(b"[") + text.count(b"{")
     if brackets > MAX_LEVELS and nesting(text) > MAX_LEVELS:
         raise InvalidArgument(f'"{label}" has more than {MAX_LEVELS} levels.')

@@ -144,9 +144,9 @@ class Task(Value, Record, frozen=True):
 
     def check_times(self) -> None:
         """Check only the times. That suffices in a remembered outcome, which may lack the texts."""
-        times = self.created_ms, self.updated_ms, self.run_at_ms, self.lease_expires_ms
-        if min(times) < 0 or max(times) > limits.MAX_TIME_MS:
-            raise InvalidArgument(f"Task {self.number} has an invalid timestamp.")
+        for time_ms in (self.created_ms, self.updated_ms, self.run_at_ms, self.lease_expires_ms):
+            if not 0 <= time_ms <= limits.MAX_TIME_MS:
+                raise InvalidArgument(f"Task {self.number} has an invalid timestamp.")
 
     @property
     def _is_possible(self) -> bool:
@@ -160,9 +160,9 @@ class Task(Value, Record, frozen=True):
             and bool(self.worker) is claimed
             and (claimed or not (self.attempt or self.lease_expires_ms))
             and self.finished_ms == (self.updated_ms if self.is_finished else 0)
-            and bool(self.result) is (self.state is TaskState.DONE)
-            and (self.state is not TaskState.LEASED or self.attempt > 0)
-            and (self.state is not TaskState.PENDING or self.attempt < self.max_attempts)
+            and bool(self.result) is (self.state is DONE)
+            and (self.state is not LEASED or self.attempt > 0)
+            and (self.state is not PENDING or self.attempt < self.max_attempts)
         )
 
     @property

@@ -28,6 +28,7 @@ from nefia.state.records import (
     PeerProfile,
     PeerState,
     Person,
+    Task,
     TunnelAccess,
     TunnelPeer,
 )
@@ -151,6 +152,8 @@ def summarize(source: Path | bytes) -> Summary:
     disabled = []
     with opened(source) as (info, records):
         for _, record in records:
+            if type(record) is Task:  # Most records are, and `match` is slow.
+                continue
             match record:
                 case Counters():
                     last_token = record.last_token
@@ -173,10 +176,11 @@ def summarize(source: Path | bytes) -> Summary:
 
 
 @contextmanager
-def opened(source: Path | bytes) -> Iterator[tuple[SnapshotInfo, Records]]:
+def opened(source: Path | bytes, *, check: bool = True) -> Iterator[tuple[SnapshotInfo, Records]]:
     """Yield a snapshot's description and its records, which are checked as they are read.
 
-    `source` is a snapshot's directory, a backup file or the content of one.
+    `source` is a snapshot's directory, a backup file or the content of one. Without `check`, only
+    the checksums are verified, which suffices after `summarize` and takes a third of the time.
     """
     where = str(source) if isinstance(source, Path) else "the backup's snapshot"
     with user_errors(Path(where)), ExitStack() as stack:
@@ -189,7 +193,8 @@ def opened(source: Path | bytes) -> Iterator[tuple[SnapshotInfo, Records]]:
             raise
         if isinstance(source, Path) and source.is_dir():
             file = stack.enter_context((source / DATA_FILE).open("rb", COPY_BYTES))
-        yield info, checked(read_records(file, info, where))
+        records = read_records(file, info, where)
+        yield info, checked(records) if check else records
 
 
 def _require_snapshot(path: Path) -> None:
