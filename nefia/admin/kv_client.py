@@ -16,6 +16,7 @@ from nefia.admin.state_dir import is_denied
 from nefia.api import kv as api
 from nefia.api.action import Consistency, Request
 from nefia.api.kv import KeyValue as KeyValue
+from nefia.api.values import LONG_PAGE_RECORDS
 from nefia.base.errors import InvalidArgument, NotFound, Permission
 from nefia.guard import OWN_SOCKET, OWN_WORKER_SOCKET, STATE_DIR, TERM
 
@@ -103,7 +104,9 @@ class KvClient:
         """Yield the keys that begin with `prefix`, in order. They are fetched page by page."""
         cursor: str | None = ""
         while cursor is not None:
-            page = self._ask(api.KvList(prefix, cursor=cursor), None, consistency_of(local))
+            page = self._ask(
+                api.KvList(prefix, LONG_PAGE_RECORDS, cursor), None, consistency_of(local)
+            )
             yield from page.entries
             cursor = page.cursor
 

@@ -27,7 +27,7 @@ from nefia.api.action import Consistency, Request
 from nefia.api.queue import State
 from nefia.api.queue import Task as Task
 from nefia.api.sessions import Session as Session
-from nefia.api.values import Duration, Json
+from nefia.api.values import LONG_PAGE_RECORDS, Duration, Json
 from nefia.base.errors import (
     InvalidArgument,
     NefiaError,
@@ -213,7 +213,8 @@ class Client:
         """Yield all matching tasks, oldest first. They are fetched page by page."""
         cursor: str | None = ""
         while cursor is not None:
-            page = self._retried(api.QueueList(queue or "", state or "", host or "", cursor=cursor))
+            listing = api.QueueList(queue or "", state or "", host or "", LONG_PAGE_RECORDS, cursor)
+            page = self._retried(listing)
             yield from page.tasks
             cursor = page.cursor
 
@@ -294,7 +295,7 @@ class Client:
         """Yield the sessions on `host`, or all. They are fetched page by page."""
         cursor: str | None = ""
         while cursor is not None:
-            page = self._retried(sessions.SessionList(host, cursor=cursor))
+            page = self._retried(sessions.SessionList(host, LONG_PAGE_RECORDS, cursor))
             yield from page.sessions
             cursor = page.cursor
 

@@ -15,6 +15,8 @@ from nefia.base.text import format_duration, parse_duration
 
 MAX_REQUEST_ID_CHARACTERS = 128
 DEFAULT_PAGE_RECORDS = 100
+LONG_PAGE_RECORDS = 500
+"""The page size when all records are wanted. Each page takes a round trip to a majority."""
 
 # The state enforces these too, so they may change only as `nefia.state.limits` says.
 MAX_REASON_CHARACTERS = 200

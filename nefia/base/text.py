@@ -316,7 +316,9 @@ CONTROLS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u2
 
 def without_controls(text: str) -> str:
     """Replace control characters, so that remote text cannot control a terminal."""
-    return text if text.isprintable() else CONTROLS.sub("\N{REPLACEMENT CHARACTER}", text)
+    if text.replace("\n", "").isprintable():  # This takes a third of the time of a search.
+        return text
+    return CONTROLS.sub("\N{REPLACEMENT CHARACTER}", text)
 
 
 def quoted(text: str) -> str:

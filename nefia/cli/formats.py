@@ -10,6 +10,8 @@ import json
 import re
 from collections.abc import Iterator
 
+import msgspec
+
 from nefia.base.text import CONTROLS
 
 MAX_IMPLICIT_KEY_CHARACTERS = 1000
@@ -24,9 +26,14 @@ except that some readers take a bare exponent for a number."""
 
 def to_json(value: object, encoding: str, indent: int | None = None) -> str:
     """Return JSON text. Characters are escaped only if they are controls, or `encoding` fails."""
-    text = json.dumps(value, indent=indent, ensure_ascii=False)
-    if not _can_encode(text, encoding):
+    try:
+        # msgspec takes a quarter of the time, which counts in a list of 100,000 tasks.
+        text = msgspec.json.format(msgspec.json.encode(value), indent=indent or 0).decode()
+        text.encode(encoding)
+    except UnicodeEncodeError:
         return json.dumps(value, indent=indent)
+    if text.isascii() and "\x7f" not in text:  # All other controls in ASCII are escaped already.
+        return text
     return CONTROLS.sub(lambda control: f"\\u{ord(control[0]):04x}", text)
 
 

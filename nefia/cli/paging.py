@@ -13,15 +13,13 @@ from msgspec.structs import replace
 from nefia.admin.attempts import BETWEEN_LEADERS
 from nefia.admin.client import Answer
 from nefia.api.action import Read
-from nefia.api.values import MAX_PAGE_RECORDS
+from nefia.api.values import LONG_PAGE_RECORDS, MAX_PAGE_RECORDS
 from nefia.cli.framework import Setup, with_retries
 from nefia.cli.output import form, json_line, note, show_data, write_data
 
 if TYPE_CHECKING:
     from nefia.api.hub.tunnels import PeerPage
 
-PAGE_RECORDS = 500
-"""The page size when all records are wanted."""
 LIMIT_RANGE = f"From 1 to {MAX_PAGE_RECORDS}, or more with -o json."
 """What the help says of the `limit` of `show_list`."""
 
@@ -66,7 +64,7 @@ def show_list(
     separator = ""
     left = sys.maxsize if limit is None else limit
     while True:
-        page = ask(replace(request, limit=min(PAGE_RECORDS, left)))
+        page = ask(replace(request, limit=min(LONG_PAGE_RECORDS, left)))
         write_data(opening, end="")  # An error before the first page leaves stdout empty.
         for record in page.json[name]:
             write_data(separator + json_line(record), end="")
