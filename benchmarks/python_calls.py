@@ -32,7 +32,8 @@ def median_ms(call: Callable[[], object], count: int) -> float:
 def main() -> None:
     import pyetcd
 
-    kv = nefia.Client().kv
+    client = nefia.Client()
+    kv = client.kv
     while not (text := kv.get(PLAN, default="").value):
         time.sleep(0.1)
     plan = json.loads(text)
@@ -40,6 +41,7 @@ def main() -> None:
     calls: dict[str, Callable[[], object]] = {
         "nefia put": lambda: kv.put(KEY, VALUE),
         "etcd put": lambda: etcd.put(KEY, VALUE),
+        "nefia push": lambda: client.push(VALUE),
         "nefia get": lambda: kv.get(KEY),
         "etcd get": lambda: etcd.get(KEY),
     }

@@ -1,8 +1,9 @@
-"""Compares what a put and a get cost a Python program, with nefia's client and with etcd's.
+"""Compares what a put, a push and a get cost a Python program, with nefia's client and with etcd's.
 
 Both clusters run at once, with mTLS between their nodes. One service on nefia's leader calls both
 leaders in turn, one call at a time (`python_calls`). nefia's puts are thus fenced, and both gets
-are linearizable. etcd's client is the maintained fork of `etcd3`, which speaks gRPC.
+are linearizable. etcd's client is the maintained fork of `etcd3`, which speaks gRPC. A push is
+compared with etcd's put.
 """
 
 from __future__ import annotations
@@ -56,9 +57,9 @@ def measure(directory: Path, rounds: int) -> dict[str, list[float]]:
 
 def calls_table(medians: dict[str, list[float]]) -> str:
     rows = []
-    for call in ("put", "get"):
+    for call, like in (("put", "put"), ("push", "put"), ("get", "get")):
         ours = medians[f"nefia {call}"]
-        theirs = medians[f"etcd {call}"]
+        theirs = medians[f"etcd {like}"]
         ratios = [mine / other for mine, other in zip(ours, theirs, strict=True)]
         middle = f"{statistics.median(ratios):.2f}"
         spread = f"{min(ratios):.2f} to {max(ratios):.2f}"

@@ -4,7 +4,8 @@ In each round every system gets new servers: three nodes with mTLS, or one Redis
 write. The producer and each worker are processes of their own (`peers.task_queues`).
 
 A *run* times the workers on a full queue. They wait in their first task of the run until all tasks
-are pushed and every worker has one, so neither the pushes nor a worker's start count.
+are pushed and every worker has one, so neither the pushes nor a worker's start count. The
+pushes are timed last, without workers.
 """
 
 from __future__ import annotations
@@ -39,7 +40,10 @@ FIRST_TASKS_A_SECOND = 100
 IDLE_SECONDS = 0.1
 """How long a worker is left idle before a push whose delay is measured."""
 DELAYS = 9
-PUSHED, DELAY = "pushed one by one", "ms from a push to its start"
+TASKS_AT_ONCE = 10_000
+PUSHED = "pushed one by one"
+PUSHED_AT_ONCE = "pushed in one call"
+DELAY = "ms from a push to its start"
 
 _processes = multiprocessing.get_context("forkserver")
 
@@ -107,40 +111,56 @@ def work(kind: type[TaskQueue], address: str) -> None:
 
 
 def push(kind: type[TaskQueue], address: str, path: str, task_ms: int, tasks: int) -> float:
-    """Push tasks one by one, and return the time at which that began."""
+    """Push tasks in the quickest way, and return the time at which that began."""
     queue = connected(kind, address)
     began = time.monotonic()
-    for _ in range(tasks):
-        queue.push(path, task_ms)
+    if tasks > 1 and hasattr(queue, "push_many"):
+        queue.push_many(path, task_ms, tasks)
+    else:
+        for _ in range(tasks):
+            queue.push(path, task_ms)
     return began
+
+
+def push_singly(kind: type[TaskQueue], address: str, path: str, seconds: float) -> float:
+    """Push one task after the other for this long, and return the tasks a second."""
+    queue = connected(kind, address)
+    began = time.monotonic()
+    tasks = 0
+    while (taken := time.monotonic() - began) < seconds:
+        queue.push(path, 0)
+        tasks += 1
+    return tasks / taken
 
 
 class Site:
     """One system's servers, with a producer and a growing number of workers."""
 
     def __init__(self, system: System, directory: Path, stack: ExitStack) -> None:
-        self._stack = stack
         self._place = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=directory)))
         self._queue = system.queue, stack.enter_context(system.start(self._place))
         self._producer = stack.enter_context(_processes.Pool(1))
         self._runs = count()
         self._workers = 0
-        self._pushes: list[tuple[int, float]] = []
-        """The tasks and the seconds of each run's pushes."""
+        self._ends_of_workers = stack.enter_context(ExitStack())
 
     def grow_to(self, workers: int) -> None:
         for _ in range(workers - self._workers):
             worker = _processes.Process(target=work, args=self._queue)
             worker.start()
-            self._stack.callback(worker.join)
-            self._stack.callback(worker.kill)
+            self._ends_of_workers.callback(worker.join)
+            self._ends_of_workers.callback(worker.kill)
         self._workers = workers
 
-    @property
-    def pushes_a_second(self) -> float:
-        """The rate of the longest series of pushes. The workers were waiting meanwhile."""
-        tasks, seconds = max(self._pushes)
-        return tasks / seconds
+    def pushes_a_second(self, seconds: float) -> dict[str, float]:
+        """End the workers, and return the rates of the pushes by their column."""
+        self._ends_of_workers.close()
+        path = self._new_run()
+        rates = {PUSHED: self._producer.apply(push_singly, (*self._queue, str(path), seconds))}
+        if hasattr(self._queue[0], "push_many"):
+            began = self._push(path, 0, TASKS_AT_ONCE)
+            rates[PUSHED_AT_ONCE] = TASKS_AT_ONCE / (time.monotonic() - began)
+        return rates
 
     def tasks_a_second(self, task_ms: int, seconds: float) -> float:
         """Make ever larger runs, and return the rate of the first that is nearly long enough."""
@@ -169,12 +189,8 @@ class Site:
         workers = Path(f"{path}.workers")
         with path.open() as gate:
             fcntl.flock(gate, fcntl.LOCK_EX)
-            # The workers' starts and their first claims must not slow the pushes that are timed.
-            first = 10 * self._workers
-            self._push(path, task_ms, first)
+            self._push(path, task_ms, tasks)
             until(lambda: workers.stat().st_size == self._workers, "every worker has a task")
-            began = self._push(path, task_ms, tasks - first)
-            self._pushes.append((tasks - first, time.monotonic() - began))
         return self._starts(path, tasks)
 
     def _new_run(self) -> Path:
@@ -204,8 +220,9 @@ def one_round(system: System, plan: Plan, directory: Path) -> dict[str, float]:
             site.grow_to(workers)
             for task_ms in plan.task_ms:
                 rates[task_ms, workers] = site.tasks_a_second(task_ms, plan.seconds)
+        pushes = site.pushes_a_second(plan.seconds)
     columns = {f"{ms} ms, {n} worker{'s' * (n > 1)}": rates[ms, n] for ms, n in sorted(rates)}
-    return {PUSHED: site.pushes_a_second, **columns, DELAY: delay_ms}
+    return {**pushes, **columns, DELAY: delay_ms}
 
 
 def compare(names: Sequence[str], plan: Plan, rounds: int, directory: Path) -> str:

@@ -40,6 +40,8 @@ def job(path: str, milliseconds: int) -> int:
 
 
 class TaskQueue(Protocol):
+    """A queue that can push many tasks in one call has `push_many` too."""
+
     def __init__(self, address: str) -> None: ...
 
     def push(self, path: str, milliseconds: int) -> None: ...
@@ -54,6 +56,9 @@ class Nefia:
 
     def push(self, path: str, milliseconds: int) -> None:
         self._client.push([path, milliseconds])
+
+    def push_many(self, path: str, milliseconds: int, tasks: int) -> None:
+        self._client.push_many([[path, milliseconds] for _ in range(tasks)])
 
     def work(self) -> None:
         nefia.Worker(self._client, "default", lambda task, _: job(*task.payload)).run()
@@ -111,6 +116,10 @@ class Rq:
 
     def push(self, path: str, milliseconds: int) -> None:
         self._queue.enqueue(job, path, milliseconds)
+
+    def push_many(self, path: str, milliseconds: int, tasks: int) -> None:
+        queue = self._queue
+        queue.enqueue_many([queue.prepare_data(job, (path, milliseconds)) for _ in range(tasks)])
 
     def work(self) -> None:
         import rq
