@@ -11,7 +11,7 @@ from nefia.admin.views import Views
 from nefia.state import limits
 from nefia.state.commands import validate
 from nefia.state.records import unless_refused
-from tests.admin.test_store_client import daemon_in
+from tests.cli.fake_daemon import FakeDaemon
 from tests.state.state_driver import Driver
 
 
@@ -49,7 +49,7 @@ def queue_in(directory, lost=(), refused=()):
             return nefia.OutcomeUnknown("no answer")
         return action.view(Views(0), request, outcome)
 
-    with daemon_in(directory, queue_push=push):
+    with FakeDaemon(directory, is_exact=True, queue_push=push):
         yield nefia.Client(directory / "admin.sock"), driver.machine
 
 
@@ -143,3 +143,10 @@ WIDE = "\N{GRINNING FACE}"
 def test_every_batch_keeps_the_limits_of_a_request(tmp_path, payloads, options):
     with queue_in(tmp_path) as (client, _):
         assert len(set(client.push_many(payloads, **options))) == len(payloads)
+
+
+def test_unusual_values_come_back_as_they_were(tmp_path):
+    payload = ["\ud800", "\N{GRINNING FACE}", 10**30, -(2**64), 1e-7, 0.1, {"": None}]
+    with queue_in(tmp_path) as (client, _):
+        client.push_many([payload], keys=["a"])
+        assert client.push(None, key="a").payload == payload

@@ -89,8 +89,8 @@ def test_sessions_are_read_singly_or_page_by_page(client, tmp_path):
         assert [each.id for each in client.sessions("web-1")] == ["s1", "s2"]
     assert [sent(each) for each in daemon.requests] == [
         {"id": "s1"},
-        {"host": "web-1"},
-        {"host": "web-1", "cursor": "s1"},
+        {"host": "web-1", "limit": 500},
+        {"host": "web-1", "limit": 500, "cursor": "s1"},
     ]
 
 

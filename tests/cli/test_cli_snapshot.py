@@ -30,6 +30,7 @@ from nefia.state.records import (
     DisabledKey,
     NamedAddresses,
     PeerProfile,
+    Task,
     TunnelAccess,
     TunnelDns,
     TunnelPeer,
@@ -250,6 +251,16 @@ class TestRestoring:
         assert cursor
         assert cluster.forwarded == {True}
         assert not cluster.later, "the next request finds the new epoch's leader"
+
+    def test_the_preview_and_the_steps_each_check_a_task_once(
+        self, tmp_path: Path, directory: SnapshotDirectory, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        """Checking is most of the command's work."""
+        save(tmp_path)
+        checks: list[Task] = []
+        monkeypatch.setattr(Task, "check", lambda task: checks.append(task))
+        self.restore(tmp_path, Cluster(), "cluster-a")
+        assert len(checks) == 2 * TASKS
 
     def test_another_leader_continues_the_restore(
         self, tmp_path: Path, directory: SnapshotDirectory, monkeypatch: pytest.MonkeyPatch
