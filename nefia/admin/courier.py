@@ -334,8 +334,10 @@ def _reports(finished: Sequence[Held]) -> tuple[api.Report, ...]:
 
 
 def _logging_errors(ask: Callable[[T], None], argument: T) -> None:
-    """What has failed is due again after a pause."""
+    """What has failed is due again after a pause. The thread must live on for the next tasks."""
     try:
         ask(argument)
     except NefiaError as error:
         _log.warning("retrying after %s: %s", error.code, error)
+    except (OSError, MemoryError) as error:  # The task may have used up the open files.
+        _log.warning("retrying after %r", error)

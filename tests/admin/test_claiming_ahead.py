@@ -1,6 +1,7 @@
 """`nefia.Worker` on a daemon that has `queue_exchange`. `test_worker` has one without it."""
 
 import ctypes
+import errno
 import json
 
 import pytest
@@ -89,6 +90,26 @@ def test_tasks_behind_a_slow_one_are_returned_while_it_runs(daemon, work, monkey
     daemon.push(range(3))
     work(do, last=2)
     assert daemon.states() == [DONE] * 3
+
+
+def test_leases_are_kept_again_after_the_open_files_were_used_up(daemon, work, monkeypatch):
+    def do(payload):
+        until(lambda: "queue_extend" in [it.action for it in daemon.requests], "it is extended")
+
+    def extend_or_fail(*arguments):
+        if not failed:
+            failed.append(True)
+            raise OSError(errno.EMFILE, "Too many open files")
+        return extend(*arguments)
+
+    failed = []
+    extend = nefia.Client.extend
+    monkeypatch.setattr(nefia.Client, "extend", extend_or_fail)
+    monkeypatch.setattr(held_tasks, "EXTEND_SHARE", 0.01)
+    monkeypatch.setattr(held_tasks.HeldTasks, "is_confirmed", lambda *_: True)
+    daemon.push([0])
+    work(do, last=0, lease=2)
+    assert daemon.states() == [DONE]
 
 
 def test_claiming_ahead_can_be_turned_off(daemon, work):

@@ -98,3 +98,19 @@ def test_every_sound_task_is_done_and_none_has_two_workers(tmp_path):
     repeated = [payload for payload, each in runs.items() if len(each) > 1]
     print(f"{len(repeated) - len(POISON)} sound tasks have run again")
     assert any(task["attempt"] > len(runs[task["payload"]]) for task in tasks), "none was ahead"
+
+
+def test_a_task_that_keeps_pythons_lock_beyond_its_lease_is_done_once(tmp_path):
+    program = """
+import ctypes, sys, nefia
+def do(task, lease):
+    worker.stop()
+    return ctypes.PyDLL(None).sleep(4)
+worker = nefia.Worker(nefia.Client(sys.argv[1]), "q", do, lease=2)
+worker.run()
+"""
+    with new_cluster(tmp_path, 1, raft=PATIENT) as cluster:
+        daemon = cluster.form().wait_leader()
+        daemon.call("queue_push", queue="q", payload=None, max_attempts=1)
+        subprocess.run([sys.executable, "-c", program, daemon.socket], check=True, timeout=60)
+        assert [(task["state"], task["result"]) for task in all_tasks(daemon)] == [("done", 0)]
