@@ -21,13 +21,13 @@ import shlex
 import stat
 import subprocess
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from attrs import frozen
+from attrs import asdict, frozen
 
 from nefia.config.files.named import with_named_files
 from nefia.config.files.sets import Entry
@@ -58,31 +58,32 @@ class DataRules:
     @classmethod
     def of(cls, services: Iterable[ServiceBase]) -> DataRules:
         listed = list(services)
-        has_files = any(each.all_files for each in listed)
-        units = [unit for each in listed for unit in each.units if has_files]
-        return cls.of_values(
-            accounts=[*(each.account for each in listed), *map(account_of_unit, units)],
-            accepted=[
-                name
-                for each in listed
-                for key in DATA_KEYS
-                for name in getattr(each, key, None) or ()
-            ],
+        return cls.of_sections(
+            [asdict(each, recurse=False) for each in listed],
             own_files=[path for each in listed for path in with_named_files(each).own_files],
+            asks_units=any(each.all_files for each in listed),
         )
 
     @classmethod
-    def of_values(
+    def of_sections(
         cls,
-        accounts: Iterable[tuple[str | None, str | None]],
-        accepted: Iterable[str],
+        sections: Iterable[Mapping[str, Any]],
         own_files: Iterable[str],
+        *,
+        asks_units: bool = True,
     ) -> DataRules:
-        """`accepted` may also have the names of volumes, which are no paths."""
+        """`sections` have the keys of each service. Those of a push are not validated yet."""
         users: dict[str, frozenset[str]] = {}
-        for user, group in accounts:
-            if user and (names := frozenset(_names_of(user, group))):
-                users[user] = users.get(user, frozenset()) | names
+        accepted: list[str] = []
+        for each in sections:
+            user, group = each.get("user"), each.get("group")
+            if asks_units and each.get("unit"):
+                user, group = account_of_unit(str(each["unit"]))
+            if user and (names := frozenset(_names_of(str(user), str(group or "")))):
+                users[str(user)] = users.get(str(user), frozenset()) | names
+            for declared in map(each.get, DATA_KEYS):
+                if isinstance(declared, list | tuple):
+                    accepted += map(str, declared)  # The name of a volume is dropped below.
         return cls(users, _real_paths(accepted), _real_paths(own_files))
 
     def user_among(self, writers: set[str]) -> str:

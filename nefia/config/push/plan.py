@@ -25,7 +25,7 @@ from nefia.base.secret_files import UnusableFile
 from nefia.base.text import format_size
 from nefia.config.environment import with_env_file
 from nefia.config.files import reading
-from nefia.config.files.data import DataRules, account_of_unit
+from nefia.config.files.data import DataRules
 from nefia.config.files.named import with_named_files
 from nefia.config.files.sets import FileSet
 from nefia.config.kinds import problems
@@ -36,7 +36,6 @@ from nefia.config.privacy import OWNER_AND_GROUP
 from nefia.config.push.bundle import Bundle
 from nefia.config.push.replaced_keys import require_no_own_tunnel, require_no_replaced_key
 from nefia.config.schema.compose import ComposeConfig, companion_files, sections_of_projects
-from nefia.config.schema.data import DATA_KEYS
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import (
     COPIED_MODE,
@@ -159,15 +158,8 @@ class PushPlan:
             present.services()
             plans.append(present)
         sections = [each for plan in plans for each in plan.services() if isinstance(each, dict)]
-        with_user = [each for each in sections if each.get("user")]
-        accepted = [each.get(key) for each in sections for key in DATA_KEYS]
-        accounts = [(str(each["user"]), str(each.get("group") or "")) for each in with_user]
-        units = [str(each["unit"]) for each in sections if each.get("unit")]
-        return DataRules.of_values(
-            accounts=[*accounts, *map(account_of_unit, units)],
-            accepted=[str(name) for each in accepted if isinstance(each, list) for name in each],
-            own_files=[path for plan in plans for path in plan.secret_files()],
-        )
+        own_files = [path for plan in plans for path in plan.secret_files()]
+        return DataRules.of_sections(sections, own_files)
 
     def bundle(self, config: Config) -> Bundle:
         """Turn the plan back into a bundle. Its digest never enters the log, so it has no salt."""
