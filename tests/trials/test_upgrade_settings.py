@@ -157,7 +157,7 @@ def test_the_upgrade_succeeds_and_moves_the_services_once(site: Site, package: P
     before = elections(site)
 
     # It ends with the faults of the next test, if they have appeared by then.
-    done = upgrade(site, package, check=False)
+    done = upgrade(site, package)
 
     assert "All hosts are upgraded." in done.stdout
     assert [__version__ in installed(each) for each in site.machines] == [True] * 3

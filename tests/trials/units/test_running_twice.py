@@ -129,6 +129,7 @@ def test_the_leader_alone_takes_no_new_unit_and_keeps_its_edit(site):
     [leader] = runs_on(site, "app")
     [standby] = {*site.machines[:2]} - {leader}
     adding = f"sed -i 's/^services: \\[/&{{name: cache, kind: systemd, unit: cache}}, /' /{YAML}"
+    at_leisure(lambda: "config_drift" not in codes(leader, "remarks"), "the servers are equal")
     leader.type(adding)
     leader.type("nefia config check")
     leader.type("systemctl reload nefia", fails=True)
