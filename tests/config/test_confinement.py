@@ -104,3 +104,9 @@ def test_the_check_before_an_upgrade_names_the_gained_groups(node, monkeypatch, 
     config = load(node.path, state_dir=str(node.state_dir), environ={}, is_root=True)
     named = "From 0.10.0 on, web has the other groups of nobody: daemon." in advice(config)
     assert named == is_upgrade
+
+
+@pytest.mark.parametrize("line", ["docker run --rm shop migrate", "systemd-run --wait migrate"])
+def test_before_start_must_stay_inside_the_fence(tmp_path, line):
+    with pytest.raises(InvalidConfiguration, match=r"before_start of app starts .* not fenced"):
+        configure(tmp_path, before_start=line.split())

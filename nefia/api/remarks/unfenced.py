@@ -22,7 +22,7 @@ class ContainersNotFenced(KeyMissing, tag="containers_not_fenced"):
     )
     service: Public[str]
     key: Public[str]
-    """`run` or `on_promote`."""
+    """`before_start`, `run` or `on_promote`."""
 
     says = (
         "{key} of {service} starts containers, which are not fenced, so after a switchover or a "
@@ -44,7 +44,7 @@ class UnitNotFenced(KeyMissing, tag="unit_not_fenced"):
     )
     service: Public[str]
     key: Public[str]
-    """`run` or `on_promote`."""
+    """`before_start`, `run` or `on_promote`."""
 
     says = (
         "{key} of {service} starts a systemd unit, which is not fenced, so after a switchover or a "

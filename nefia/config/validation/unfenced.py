@@ -27,7 +27,7 @@ from nefia.config.schema.top_level import Config
 from nefia.config.scripts import scripts_of
 from nefia.config.validation.findings import Finding, services_of_kind
 
-STARTING_KEYS = ("run", "on_promote")
+STARTING_KEYS = ("before_start", "run", "on_promote")
 
 _OPTIONS = r"(?:[ \t]+-[^\s;&|]+(?:[ \t]+[^-\s;&|][^\s;&|]*)?){0,20}"
 _STARTS_CONTAINERS = re.compile(
@@ -122,7 +122,8 @@ def _faults(service: ProgramBase, key: str, commands: str) -> Iterator[KeyMissin
     # An `on_demote` is no fence: it may run late, and an enabled unit starts at a standby's boot.
     leaves_unit = _STARTS_UNIT.search(commands)
     # For `run`, systemd-run is refused even if the service ran before.
-    leaves_transient_unit = key == "on_promote" and _DETACHED_SYSTEMD_RUN.search(commands)
+    systemd_run = _SYSTEMD_RUN if key == "before_start" else _DETACHED_SYSTEMD_RUN
+    leaves_transient_unit = key != "run" and systemd_run.search(commands)
     if leaves_unit or leaves_transient_unit:
         yield UnitNotFenced(service.name, key)
 
