@@ -126,7 +126,7 @@ app.task(name="report")(lambda: Path("/var/lib/shop/report").touch())
 """,
     "/srv/node/package.json": '{"scripts": {"start": "node server.js"}}',
     "/srv/node/server.js": 'require("express")().use((_, it) => it.send("node")).listen(3000);',
-    "/etc/nginx/sites-enabled/default": """server {
+    "/etc/nginx/sites-available/default": """server {
     listen 80;
     location / { proxy_pass http://192.0.2.10:8000; }
     location /node { proxy_pass http://127.0.0.1:3000; }
