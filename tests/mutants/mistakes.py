@@ -41,6 +41,7 @@ MISTAKES = {
     29: "a peer reaches more than the access rules allow",
     30: "a worker loses work, or goes on without its lease",
     31: "a stored value is overwritten by a writer that has no right to it",
+    32: "a service starts on other data than it has last written",
 }
 
 

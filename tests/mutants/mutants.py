@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from tests.mutants.access_mutants import ACCESS_MUTANTS
 from tests.mutants.corruption_mutants import CORRUPTION_MUTANTS
+from tests.mutants.data_mutants import DATA_MUTANTS
 from tests.mutants.datagram_mutants import DATAGRAM_MUTANTS
 from tests.mutants.dns_mutants import DNS_MUTANTS
 from tests.mutants.fencing_mutants import FENCING_MUTANTS
@@ -538,6 +539,7 @@ MUTANTS = (
     *HOSTILE_MUTANTS,
     *QUEUE_MUTANTS,
     *KV_MUTANTS,
+    *DATA_MUTANTS,
     *WORKER_MUTANTS,
     *PROVISIONING_MUTANTS,
     *RENEWAL_MUTANTS,

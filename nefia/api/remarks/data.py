@@ -13,7 +13,6 @@ class DataFault(Fault):
 
     scope = "cluster"
     impact = Impact.OUTAGE
-    explains = ("service_down",)
     subject_fields = ("service",)
     service: Public[str]
 

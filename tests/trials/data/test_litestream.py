@@ -66,7 +66,8 @@ def test_a_switchover_loses_nothing_and_a_failure_only_seconds(site, litestream)
     # The replica becomes unusable. The check must end the service, and no start may go without it.
     site.healthy()
     customer.losses.clear()
-    leader.type("mv /var/nas/replica/ltx /var/nas/ltx && touch /var/nas/replica/ltx")
+    customer.await_service(by=leader)
+    leader.type("chmod 0 /var/nas/replica")
     began = time.monotonic()
     at_leisure(lambda: not leader.runs_services(), "the check ends the service")
     print(f"The service has gone on for {time.monotonic() - began:.1f} s without its replica.")
@@ -74,6 +75,6 @@ def test_a_switchover_loses_nothing_and_a_failure_only_seconds(site, litestream)
     answers = customer.answers
     time.sleep(5)
     assert customer.answers == answers
-    leader.type("rm /var/nas/replica/ltx && mv /var/nas/ltx /var/nas/replica/ltx")
+    leader.type("chmod 700 /var/nas/replica")
     customer.await_service()
     print(f"That has lost {sum(customer.losses)} orders.")

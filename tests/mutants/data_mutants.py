@@ -1,0 +1,167 @@
+"""Mistakes in the rules for the services' data."""
+
+from __future__ import annotations
+
+from tests.mutants.mistakes import Mutant
+
+KEEPER = "nefia/services/data/keeper.py"
+ACCEPTANCE = "nefia/services/data/acceptance.py"
+TESTS = "tests/node/test_node_data.py"
+NUMBER = 32
+
+
+def _mutant(name: str, file: str, old: str, new: str, test: str) -> Mutant:
+    test = test if test.startswith("tests/") else f"{TESTS}::test_{test}"
+    return Mutant(NUMBER, f"data: {name}", file, old, new, (test,), simulated=False)
+
+
+AT_RANDOM = "a_service_starts_only_on_what_it_has_last_written"
+DATA_MUTANTS = (
+    _mutant(
+        "only eligibility keeps a service from its start",
+        "nefia/services/supervisor.py",
+        "if self._health.data.has_data(each.name):",
+        "if False:",
+        AT_RANDOM,
+    ),
+    _mutant(
+        "a directory without a record will do",
+        KEEPER,
+        "            return DataNotAccepted(name, place.path)\n",
+        "            return None\n",
+        "a_new_service_waits_for_accept_and_the_lead_goes_to_its_holder",
+    ),
+    _mutant(
+        "a copy of the token will do on any node",
+        KEEPER,
+        'if record.holder not in ("", node_id):',
+        "if False:",
+        "only_the_other_services_fail_over_and_the_lead_returns",
+    ),
+    _mutant(
+        "the token is not looked for",
+        KEEPER,
+        "if not await self.disk.has_mark(place, record.token):",
+        "if False:",
+        AT_RANDOM,
+    ),
+    _mutant(
+        "a recovery keeps the records",
+        "nefia/state/machine.py",
+        "            data.void_after_recovery(self.service_lease, self.time_ms)\n",
+        "",
+        AT_RANDOM,
+    ),
+    _mutant(
+        "the holder has no role",
+        KEEPER,
+        'return f"the data of {name} is on {holder}"',
+        'return ""',
+        "only_the_other_services_fail_over_and_the_lead_returns",
+    ),
+    _mutant(
+        "a node without the share stays eligible",
+        KEEPER,
+        'return fault.fact() if isinstance(fault, DataMissing) else ""',
+        'return ""',
+        "a_share_that_has_just_gone_is_noticed_at_the_start",
+    ),
+    _mutant(
+        "a service goes on with data that was given up",
+        "nefia/services/checks/health.py",
+        "if self.data.has_data(config.name):",
+        "if False:",
+        "a_service_does_not_go_on_with_data_that_was_given_up",
+    ),
+    _mutant(
+        "the holder may be switched over and drained",
+        "nefia/node/placement/requests.py",
+        "if pinned := self._transfers.services().pinned_here():",
+        "if pinned := []:",
+        "a_switchover_and_a_drain_are_refused",
+    ),
+    _mutant(
+        "the digests are not compared",
+        ACCEPTANCE,
+        "if await self._disk.digest(path) != there.value:",
+        "if not there:",
+        "a_verified_copy_moves_the_service_and_back",
+    ),
+    _mutant(
+        "a service need not be stopped for a move",
+        ACCEPTANCE,
+        "        self._require_stopped(basis.services)\n",
+        "",
+        "the_copy_of_a_running_service_is_refused",
+    ),
+    _mutant(
+        "the holder vouches while the service still stops",
+        ACCEPTANCE,
+        'if may_write and each.state != "stopped":',
+        "if False:",
+        "a_service_that_is_still_stopping_refuses_the_copy",
+    ),
+    _mutant(
+        "the service may run between the digest and the record",
+        ACCEPTANCE,
+        "lambda: self._require_basis(record.basis)",
+        "lambda: None",
+        "a_start_during_the_comparison_refuses_the_copy",
+    ),
+    _mutant(
+        "a holder without its directory vouches",
+        ACCEPTANCE,
+        "if not (record and is_holder and await self._has_token(path, record)):",
+        "if False:",
+        "a_holder_that_has_lost_its_disk_neither_starts_nor_vouches",
+    ),
+    _mutant(
+        "an unmounted share is accepted again",
+        ACCEPTANCE,
+        "elif not await self._has_token(path, record):",
+        "elif False:",
+        "a_node_without_the_share_is_a_fault_and_is_passed_over",
+    ),
+    _mutant(
+        "a recovery needs no --accept-loss",
+        ACCEPTANCE,
+        "elif record.is_void:",
+        "elif False:",
+        "after_a_restore_or_a_recovery_the_service_waits",
+    ),
+    _mutant(
+        "a lost record makes a first accept",
+        ACCEPTANCE,
+        "if is_declared and epoch_of(node.term) > 0:",
+        "if False:",
+        "a_backup_without_the_record_makes_no_first_accept",
+    ),
+    _mutant(
+        "a first accept passes over another node's files",
+        ACCEPTANCE,
+        "if seen.has_other_files:",
+        "if False:",
+        "a_first_accept_passes_over_no_other_nodes_files",
+    ),
+    _mutant(
+        "data may have two holders",
+        ACCEPTANCE,
+        "if all(each.is_shared for each in places):",
+        "if True:",
+        "all_data_has_one_holder",
+    ),
+    _mutant(
+        "a push needs no record",
+        "nefia/provisioning/push/sender.py",
+        "        require_accepted(self._node(), drafted.places)\n",
+        "",
+        "tests/node/push/test_data.py",
+    ),
+    _mutant(
+        "files: may overlap the data",
+        "nefia/config/validation/data.py",
+        "if _overlap(path, listed):",
+        "if False:",
+        "tests/config/test_data_keys.py",
+    ),
+)
