@@ -128,6 +128,14 @@ async def test_the_hub_is_not_drained_while_its_standbys_catch_up(three, monkeyp
         await admin("drain", id="n1")
 
 
+async def test_the_holder_of_data_is_not_drained(three, monkeypatch):
+    admin = await three.office.admin()
+    services = three.office.cluster.up["n1"].node.services
+    monkeypatch.setattr(services, "pinned_here", lambda: ["shop"])
+    with refused("pinned_data"):
+        await admin("drain", id="n1")
+
+
 async def test_the_hub_is_not_drained_for_standbys_with_another_script(three):
     admin = await three.office.admin()
     for name, process in three.office.cluster.up.items():

@@ -6,6 +6,7 @@ import os
 import shutil
 import socket
 import subprocess
+import sys
 
 import pytest
 
@@ -112,3 +113,23 @@ def test_directories_and_tokens_are_no_files(tmp_path):
     assert not directories.has_files(str(tmp_path))
     (tmp_path / "media" / "upload").touch()
     assert directories.has_files(str(tmp_path))
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.release
+def test_a_share_that_refuses_root_is_used_as_its_owner(tmp_path):
+    """Without these capabilities, root is to a local directory what it is to most NFS servers."""
+    tmp_path.chmod(0o700)
+    os.chown(tmp_path, 65534, 65534)
+    script = f"""
+from nefia.base import linux
+from nefia.config.data_places import Place
+from nefia.services.data.directories import has_mark, mark
+linux.syncfs = lambda descriptor: None
+place = Place({str(tmp_path)!r}, is_shared=True)
+mark(place, {TOKEN!r})
+assert has_mark(place, {TOKEN!r})
+"""
+    squashed = ["setpriv", "--bounding-set=-dac_override,-dac_read_search"]
+    subprocess.run([*squashed, sys.executable, "-c", script], check=True)
+    assert (tmp_path / directories.token_file(TOKEN)).stat().st_uid == 65534

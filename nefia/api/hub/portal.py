@@ -121,6 +121,7 @@ Reason: TypeAlias = Literal[
     "other_drained",
     "indispensable",
     "other_code",
+    "pinned_data",
     "drained_by_operator",
     "editing_off",
     "bad_policy",
@@ -177,6 +178,10 @@ REFUSALS: dict[Reason, tuple[type[errors.NefiaError], str]] = {
         errors.CannotServe,
         "The other machines have another version of a service's script. An operator must first "
         "make it equal.",
+    ),
+    "pinned_data": (
+        errors.CannotServe,
+        "A service has its data only on this machine, and would stop. That is up to an operator.",
     ),
     "indispensable": (
         errors.Conflict,

@@ -106,5 +106,5 @@ def require_other_eligible(raft: Raft, now: float, node_id: str) -> None:
             "--force"
         )
         if any(each.lacks_only_role for each in raft.eligibility.values()):
-            hint = "first give its role to another node, as with patronictl switchover"
+            hint = "first give its role or its data to another node, as with patronictl switchover"
         raise CannotServe(f"{node_id} is the last node that can run the services", hint=hint)

@@ -173,7 +173,7 @@ class Operator:
             self._empty(machine)
         lost = " ".join(f"--lost {each}" for each in others)
         self.first.type("systemctl stop nefia")
-        self.first.type(f"nefia cluster recover {lost} --reason trial --yes")
+        self.first.type(f"nefia cluster recover {lost} --reason trial")
         self._grow()
 
     def _empty(self, machine):
