@@ -14,13 +14,11 @@ from nefia.base.text import format_duration
 from nefia.config.compose.project import Project
 from nefia.config.queue_worker import planned_stop_seconds
 from nefia.config.schema.compose import ComposeConfig
-from nefia.guard import CLUSTER_ID, NODE_ID, OWN_WORKER_SOCKET, STOP_TIMEOUT, TERM
+from nefia.guard import CLUSTER_ID, NODE_ID, OWN_WORKER_SOCKET, SOCKET, STOP_TIMEOUT, TERM
 from nefia.guard.ipc import ProjectFacts
 from nefia.services.compose.containers import SLICE_LABEL, START_LABEL
 
-GRANTED_SOCKET = "NEFIA_SOCKET"
-"""A start has this variable if the service has `queues` or `keys`."""
-FOR_CONTAINERS = (TERM, NODE_ID, CLUSTER_ID, OWN_WORKER_SOCKET, GRANTED_SOCKET)
+FOR_CONTAINERS = (TERM, NODE_ID, CLUSTER_ID, OWN_WORKER_SOCKET, SOCKET)
 ALREADY_APPLIED = ("profiles", "env_file", "label_file")
 """Compose would apply these keys again, with other variables or with files that have changed."""
 
@@ -40,9 +38,9 @@ def facts_of(
         part = {key: value for key, value in written.items() if key not in ALREADY_APPLIED}
         _merge(part, "labels", {SLICE_LABEL: service.slice, START_LABEL: start})
         _merge(part, "environment", escaped)
-        if GRANTED_SOCKET in escaped:
-            # The directory, since each start of the daemon makes a new socket.
-            directory = os.path.dirname(escaped[GRANTED_SOCKET])
+        if SOCKET in escaped:
+            # The service has `queues` or `keys`. A mount of the socket itself would go stale.
+            directory = os.path.dirname(escaped[SOCKET])
             mount = {"type": "bind", "source": directory, "target": directory, "read_only": True}
             part["volumes"] = [*part.get("volumes", ()), mount]
         part["cgroup_parent"] = service.slice

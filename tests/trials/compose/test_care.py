@@ -40,7 +40,7 @@ def ids(machine) -> list[str]:
 
 
 def codes(machine) -> set[str]:
-    return {each["code"] for each in status_of(machine).get("remarks", ())}
+    return {each["code"] for each in status_of(machine).get("faults", ())}
 
 
 def test_a_prune_restarts_nothing(site):

@@ -6,7 +6,7 @@ import pytest
 
 from tests.lab import faults
 from tests.lab.network import VIRTUAL_IP
-from tests.lab.procedures import PUSH, append, edit, status_of
+from tests.lab.procedures import PUSH, edit, status_of
 from tests.manual.pages import commands, section
 from tests.trials.compose.machines import make_image
 from tests.trials.compose.steps import all_could_lead, fetched, has_processes, settled
@@ -16,7 +16,7 @@ from tests.waiting import at_leisure
 PAGE = "docs/start/compose.md"
 COMPOSE_YAML, DOT_ENV, SERVICES, FIRST_COMMANDS = section(PAGE, "Run it")
 [DEPLOYING] = section(PAGE, "Deploy a new version")
-WORKER_SOCKET, OVERRIDE = section("docs/guides/compose.md", "Use the key-value store")
+[GRANTED] = section("docs/guides/compose.md", "Use the key-value store")
 ENV = "srv/shop/.env"
 SECRET = "Zq7Xw9Kp2Vb5"
 UNTIL_STOPPED = "trap 'echo {0} stops; exit' TERM; {1} & wait"
@@ -163,16 +163,14 @@ def test_one_tag_with_two_images_is_drift(site):
 def test_a_container_keeps_its_progress_in_the_store(site, client):
     """The image gets nefia from the machine's /usr, in place of a package index."""
     first = site.machines[0]
-    for machine in site.machines:
-        append(machine, WORKER_SOCKET.text)
-        machine.type("systemctl reload nefia")
+    address = SERVICES.text.partition("  - name: shop")[0]
+    set_services(first, GRANTED.text.replace("services:\n", address))
     work = "/usr/bin/nefia kv put importer/term $NEFIA_TERM; " + UNTIL_STOPPED.format(
         "", "sleep 1d"
     )
     make_image(site.machines, "shop:4", shop("version 4") | {"work": work})
-    mounts = '"/usr:/usr:ro", "/usr/lib:/lib:ro", "/usr/lib64:/lib64:ro", "/run/nefia-workers:'
-    text = OVERRIDE.text.replace('"/run/nefia-workers:', mounts)
-    first.write("srv/shop/compose.override.yaml", text)
+    mounts = '["/usr:/usr:ro", "/usr/lib:/lib:ro", "/usr/lib64:/lib64:ro"]'
+    first.write("srv/shop/compose.override.yaml", f"services: {{worker: {{volumes: {mounts}}}}}")
     edit(first, "TAG=2", "TAG=4", ENV)
     first.type(PUSH)
     leader = settled(site, "shop")
