@@ -82,9 +82,11 @@ def interpolate(
 
     A later one of the `env_files` wins. Raises ProjectInvalid.
     """
-    options = ["--project-name=texts", "--file=-"]
+    options = ["--file=-"]
     options += [f"--env-file={path}" for path in env_files if os.path.isfile(path)]
-    project = json.dumps({"services": {"part": {"image": "none", "command": texts}}})
+    project = json.dumps(
+        {"name": "texts", "services": {"part": {"image": "none", "command": texts}}}
+    )
     answer, warnings = resolve(
         service, options, environment_of(service), Mask(service.env), project
     )
