@@ -26,6 +26,14 @@ SECRET_NAME = re.compile(
 )
 """Tells a secret in an environment that also has paths and names."""
 
+_MAY_BE_SECRET = re.compile(r"SECRET|TOKEN|PASS|PW|CRED|KEY|AUTH|SALT", re.IGNORECASE)
+"""A variable with such a name holds no ordinary words, whatever they look like."""
+_NAMING = re.compile(r"(^|_)(MODULE|APP|ENV|ENVIRONMENT|ENGINE|BACKEND|HOST|DB|USER|NAME)$")
+"""A variable with such a name names something, as DJANGO_SETTINGS_MODULE does."""
+_WORDS = re.compile(r"[a-z]{1,12}([./:_-][a-z]{1,12})*")
+_WORD_IN_VALUE = re.compile(r"(?:^|[./:@_-]+)[a-z]{1,12}(?=([./:@_-]+|$))")
+"""Matches a word such as "settings" or "localhost", with the punctuation around it."""
+
 _RESTS = range(MIN_SECRET_CHARACTERS, FRAGMENT_CHARACTERS)
 """The lengths of a secret's beginning or end that are masked where the output was cut."""
 _STYLE = re.compile(r"\x1b\[[0-9;]{0,40}[mK]")
@@ -86,22 +94,24 @@ class Mask:
         """The values that are not numbers, each with its variable's name."""
         self._numbers: dict[str, str] = {}
         """The values of digits alone, each with its variable's name."""
+        self._fragments: dict[str, str] = {}
         for name, value in env:
             if name in always or not _is_harmless(name, value):
+                is_secret = name in always or _MAY_BE_SECRET.search(name)
+                self._add(name, value, has_words=not is_secret)
                 # A program may print a password alone, and it may be shorter than a fragment.
-                for secret in (value, *passwords_in(value)):
-                    self._add(name, secret)
+                for password in passwords_in(value):
+                    self._add(name, password, has_words=False)
             elif name in PATH_VARIABLES:
                 self._paths.update(_paths_in(value))
         numbers = self._numbers.items()
         self._long_numbers = {it: name for it, name in numbers if len(it) >= FRAGMENT_CHARACTERS}
         secrets = self._secrets.items()
-        self._short = {it: name for it, name in secrets if len(it) < FRAGMENT_CHARACTERS}
-        self._fragments = {part: name for it, name in secrets for part in _fragments_of(it)}
         self._heads = {it[:size]: name for it, name in secrets for size in _RESTS}
         self._tails = {it[-size:]: name for it, name in secrets for size in _RESTS}
 
-    def _add(self, name: str, value: str) -> None:
+    def _add(self, name: str, value: str, *, has_words: bool) -> None:
+        """With `has_words`, a single word of the value stays readable where it stands alone."""
         # `cause_of_failure` picks single lines, and collapses white space.
         lines = {line.strip() for line in value.splitlines()}
         lines |= {" ".join(line.split()) for line in lines}
@@ -109,6 +119,8 @@ class Mask:
         for line in lines:
             if len(line) >= MIN_SECRET_CHARACTERS:
                 known.setdefault(line, name)
+            if known is self._secrets:
+                self._fragments |= dict.fromkeys(_fragments_of(line, has_words), name)
 
     def line(self, text: str) -> str:
         """Return a whole line of output without the values."""
@@ -134,7 +146,7 @@ class Mask:
 
     def _spans(self, text: str) -> Iterator[_Span]:
         """Yield the stretches to mask in text that nefia has not cut. They may overlap."""
-        yield from _occurrences(text, self._short)
+        yield from _occurrences(text, self._secrets)
         yield from self._numbers_in(text)
         for first in range(len(text) - FRAGMENT_CHARACTERS + 1) if self._fragments else ():
             end = first + FRAGMENT_CHARACTERS
@@ -205,16 +217,24 @@ class Mask:
 
 
 def _is_harmless(name: str, value: str) -> bool:
-    return name in PATH_VARIABLES or value.strip().lower() in HARMLESS_VALUES
+    if name in PATH_VARIABLES or value.strip().lower() in HARMLESS_VALUES:
+        return True
+    is_name = _NAMING.search(name) and not _MAY_BE_SECRET.search(name)
+    return bool(is_name and _WORDS.fullmatch(value))
 
 
 def _paths_in(value: str) -> Iterator[str]:
     return (path for path in value.split(os.pathsep) if len(path) >= MIN_SECRET_CHARACTERS)
 
 
-def _fragments_of(secret: str) -> Iterator[str]:
+def _fragments_of(secret: str, has_words: bool) -> Iterator[str]:
+    """Leave out those within one word. A value that is a single word may be a password."""
+    in_a_word: set[int] = set()
+    for word in _WORD_IN_VALUE.finditer(secret) if has_words and not secret.isalpha() else ():
+        in_a_word.update(range(word.start(), word.end(1) - FRAGMENT_CHARACTERS + 1))
     for first in range(len(secret) - FRAGMENT_CHARACTERS + 1):
-        yield secret[first : first + FRAGMENT_CHARACTERS]
+        if first not in in_a_word:
+            yield secret[first : first + FRAGMENT_CHARACTERS]
 
 
 def _occurrences(text: str, names: dict[str, str]) -> Iterator[_Span]:

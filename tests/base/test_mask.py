@@ -96,7 +96,7 @@ DJANGO = {
 @pytest.mark.parametrize(
     ("printed", "shown"),
     [
-        ("No module named 'shop.setings'", "No module named '${DJANGO_SETTINGS_MODULE}'"),
+        ("No module named 'shop.setings'", "No module named '${SITE}.setings'"),
         ("order 180007 on port 8000.", "order 180007 on port ${PORT}."),
         ("ERROR: False", None),
         ('File "/srv/shop/venv/lib/python3.11/site-packages/a.py", line 1', None),
@@ -114,3 +114,22 @@ def test_causes_stay_readable(printed: str, shown: str | None) -> None:
 
 def test_a_variable_that_is_named_is_masked_although_it_looks_harmless() -> None:
     assert Mask([("PASSWORD", "debug")], always=["PASSWORD"]).line("debug") == "${PASSWORD}"
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "printed", "shown"),
+    [
+        ("DJANGO_SETTINGS_MODULE", "shop.settings", "shop/settings.py: settings.DEBUG", None),
+        ("DB_USER", "django", 'File "django/db/utils.py"', None),
+        ("CONFIG", "shop.settings.production", "in production, settings.DEBUG is off", None),
+        ("CONFIG", "shop.settings.production", "shop.settings.production", "${CONFIG}"),
+        ("URL", "postgres://a:Zq7X@localhost/b", "postgres on localhost refuses", None),
+        ("URL", "postgres://a:swordfish@localhost/b", "swordfis", "${URL}"),
+        ("DB_PASS", "correct-elephant-battery", "an elephant", "an ${DB_PASS}"),
+        ("PASSWORD_DB", "swordfish", "swordfish", "${PASSWORD_DB}"),
+        ("MAGIC", "swordfish", "swordfis", "${MAGIC}"),
+        ("API_USER", "Zq7Xw9Kp", "Zq7Xw9Kp", "${API_USER}"),
+    ],
+)
+def test_ordinary_words_stay_unless_they_may_be_a_password(name, value, printed, shown) -> None:
+    assert Mask([(name, value)]).line(printed) == (shown or printed)
