@@ -112,7 +112,7 @@ from nefia.node.monitors.dead_actions import dead_actions
 from nefia.node.monitors.starvation import StarvationMonitor
 from nefia.node.node import ChangeCheck, Node, open_node
 from nefia.node.settings import Settings
-from nefia.services import machine_faults
+from nefia.services import former_variables, machine_faults
 from nefia.services.embedded import PROGRAM_STOP_SECONDS, EmbeddedService, Serve
 from nefia.services.factory import ServiceFactory
 from nefia.services.guarded import promotion_file
@@ -308,6 +308,7 @@ class Daemon:
         if not is_upgraded:
             carried_over.settle(self._config)
         self._not_private = keep_private(self._config)
+        former_variables.remember(self._config.state_dir, self._config.services)
         async with trio.open_nursery() as self._guard_nursery:
             # A promoted hook needs a guard to demote it, even if nefia.yaml no longer has the hook.
             # Its client also removes the gate of a unit or a project that has left that file.
@@ -565,7 +566,11 @@ class Daemon:
             self._node = node
             provisioner = self._provisioner
             logs = LogCollector(
-                node, self._clock, lambda: self._config.services, lambda: self._guard
+                node,
+                self._clock,
+                lambda: self._config.services,
+                lambda: self._guard,
+                self._config.state_dir,
             )
             dispatcher = make_dispatcher(
                 node,
@@ -712,6 +717,7 @@ class Daemon:
         reloaded = await self._reloader.read(self._config, check)
         if reloaded is None:
             return False
+        await in_thread(former_variables.remember, self._config.state_dir, reloaded.config.services)
         self._config = reloaded.config
         if self._node is not None:
             self._node.member_health.update(priority=self._config.priority)

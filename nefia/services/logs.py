@@ -10,10 +10,12 @@ from __future__ import annotations
 
 import heapq
 import re
+import shlex
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from functools import cmp_to_key
 from operator import attrgetter
+from pathlib import Path
 from typing import Annotated, TypeVar
 
 import msgspec
@@ -25,12 +27,12 @@ from nefia.api.service_logs import MAX_LOG_ENTRIES, EntryKind, LogEntry, Service
 from nefia.base.clock import NodeClock
 from nefia.base.container import guard_log_command, is_container
 from nefia.base.errors import NefiaError, NotFound, PeerUnreachable, ServiceFailed
-from nefia.base.mask import Mask
 from nefia.config import ServiceConfig
 from nefia.guard.ipc import MAX_TAIL_BYTES, MAX_TAIL_ENTRIES
 from nefia.net.call import Call, Form
 from nefia.node.node import Node
 from nefia.services import unit_journal
+from nefia.services.former_variables import mask_of
 from nefia.services.interface import Guard
 from nefia.state.codec import Malformed
 
@@ -60,6 +62,8 @@ class _Found(Struct):
     is_known: bool
     """False if the member has no such service, and has never run one."""
     unit: str = ""
+    namespace: str = ""
+    """The journal's namespace, if the unit prints into one."""
 
 
 def _as_json(kind: type[T]) -> Form[T]:
@@ -93,11 +97,13 @@ class LogCollector:
         clock: NodeClock,
         services: Callable[[], Sequence[ServiceConfig]],
         guard: Callable[[], Guard | None],
+        state_dir: Path,
     ) -> None:
         self._node = node
         self._clock = clock
         self._services = services
         self._guard = guard
+        self._state_dir = state_dir
         self._reading = trio.Lock()
         """However many ask, the guard gets one question at a time, and so does the journal."""
         node.calls.serve(SERVICE_LOG, lambda peer, wanted: self._read(wanted))
@@ -122,11 +128,12 @@ class LogCollector:
             raise NotFound(f'there is no service "{request.name}"', hint="see nefia service list")
         entries = in_order(found[member].entries for member in sorted(found))
         unit = next((each.unit for each in found.values() if each.unit), "")
+        namespace = max((each.namespace for each in found.values()), default="")
         return ServiceLog(
             entries=_newest(entries, request.lines, MAX_PAGE_BYTES, marks_gap=bool(request.after)),
             cursors=request.after | {member: each.cursor for member, each in found.items()},
             not_asked=dict(sorted(not_asked.items())),
-            archive=_archive(request.name, unit),
+            archive=_archive(request.name, unit, namespace),
         )
 
     def _servers(self) -> Iterator[str]:
@@ -179,14 +186,17 @@ class LogCollector:
         try:
             records = await unit_journal.read_journal(unit, cursor, wanted.count)
             lines, last = await trio.to_thread.run_sync(
-                unit_journal.lines_of, records, Mask(service.env), abandon_on_cancel=True
+                lambda: unit_journal.lines_of(records, mask_of(self._state_dir, service), cursor),
+                abandon_on_cancel=True,
             )
         except (OSError, msgspec.MsgspecError) as error:
             raise ServiceFailed(f"its journal cannot be read: {error}") from None
         printed = [self._entry("line", None, line.time, line.text) for line in lines]
         entries = _with_terms(heapq.merge(tail.entries, printed, key=attrgetter("at")))
         entries = _newest(entries, MAX_LOG_ENTRIES, MAX_MEMBER_BYTES, marks_gap=bool(cursor))
-        return _Found(entries, f"{tail.cursor} {last or cursor}", is_known=True, unit=unit)
+        namespace = max((line.namespace for line in lines), default="")
+        position = f"{tail.cursor} {last or cursor}"
+        return _Found(entries, position, is_known=True, unit=unit, namespace=namespace)
 
     def _entry(self, kind: EntryKind, term: int | None, time: float, text: str) -> LogEntry:
         # All times have the same length, so that they can be compared as text.
@@ -234,9 +244,10 @@ def _gap_before(entry: LogEntry) -> LogEntry:
     return replace(entry, kind="gap", text="")
 
 
-def _archive(service: str, unit: str) -> str:
+def _archive(service: str, unit: str, namespace: str) -> str:
     if unit:
-        return f"journalctl -u {unit}"
+        option = [f"--namespace=+{namespace}"] if namespace else []
+        return shlex.join(["journalctl", *option, "-u", unit])
     if is_container():
         return guard_log_command()
     return f"{guard_log_command()} --grep 'service={service} '"

@@ -15,6 +15,7 @@ from __future__ import annotations
 import json
 import math
 import re
+import shlex
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -43,6 +44,7 @@ from nefia.config.units import ASK_SECONDS, Shown, parse_shown, words
 from nefia.config.units import DROP_INS as DROP_INS
 from nefia.guard.kinds.systemd import GATES, SYSTEM_PATH
 from nefia.services import unit_review, worker_units
+from nefia.services.unit_journal import JOURNALCTL
 from nefia.services.unit_review import REVIEWED, SCHEDULE, STARTED_BY, idle_timers
 
 MISSING_UNIT = "nefia-start-gate-was-reset.service"
@@ -433,7 +435,7 @@ def _why_unusable(unit: str, shown: Shown) -> str:
     if shown["LoadState"] == "not-found":
         return f"{unit} is not installed"
     if shown["LoadState"] != "loaded":
-        return f"{unit} is {shown['LoadState']}; see systemctl status {unit}"
+        return f"{unit} is {shown['LoadState']}; see systemctl status {shlex.quote(unit)}"
     if shown["Id"] != unit:
         return f"{unit} is an alias; write unit: {shown['Id']}"
     if shown["Type"] == "oneshot" and shown["RemainAfterExit"] != "yes":
@@ -487,7 +489,7 @@ def _runs(shown: Shown) -> bool:
 def _no_gate(unit: str) -> str:
     return (
         f"a drop-in resets ExecCondition=, so {unit} must not start on this node; "
-        f"see systemctl cat {unit}"
+        f"see systemctl cat {shlex.quote(unit)}"
     )
 
 
@@ -509,14 +511,15 @@ def _why_ended(shown: Shown) -> str:
     if shown["ActiveState"] not in ("inactive", "failed") or shown["Job"]:
         return ""
     unit = shown["Id"]
-    return f"{unit} is {shown['ActiveState']} ({shown['Result']}); see journalctl -u {unit}"
+    where = f"journalctl -u {shlex.quote(unit)}"
+    return f"{unit} is {shown['ActiveState']} ({shown['Result']}); see {where}"
 
 
 async def logged_cause(unit: str, seconds: float, mask: Mask) -> str:
     """Return the cause of a failure from what the unit has printed within the last `seconds`."""
     match = (f"_SYSTEMD_UNIT={unit}", f"--since=-{math.ceil(seconds)}s")
     try:
-        output = await execute(("journalctl", "--quiet", "--output=cat", "--lines=20", *match))
+        output = await execute((*JOURNALCTL, "--output=cat", "--lines=20", *match))
     except OSError:
         return ""
     return cause_of_failure(mask.output(output.rpartition(_SKIPPED)[2]))

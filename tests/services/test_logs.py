@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 import trio
+from attrs import evolve
 
 from nefia.api.service_logs import LogEntry, ServiceLogs
 from nefia.base.clock import TrioNodeClock
@@ -16,7 +17,7 @@ from nefia.base.mask import Mask
 from nefia.config.schema.services import CommandConfig
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.guard.ipc import TailEntry, TailPart
-from nefia.services import logs, unit_journal
+from nefia.services import former_variables, logs, unit_journal
 from nefia.services.logs import LogCollector, in_order
 from nefia.services.unit_journal import TOO_LONG, lines_of
 
@@ -56,7 +57,7 @@ WEB = SystemdConfig(name="web", unit="web.service", env=(("KEY", "Zq7Xw9Kp"),))
 class Member:
     """A node with its guard. Its calls go straight to the other members, as bytes."""
 
-    def __init__(self, name, members):
+    def __init__(self, name, members, state_dir):
         self.node_id = name
         self.member_health = self
         self.calls = self
@@ -66,7 +67,9 @@ class Member:
         self.may_lead = True
         self.hangs = False
         self.tails = {}
-        self.collector = LogCollector(self, TrioNodeClock(), lambda: [APP, WEB], lambda: self)
+        self.collector = LogCollector(
+            self, TrioNodeClock(), lambda: [APP, WEB], lambda: self, state_dir
+        )
 
     def prints(self, *texts, term=1, service="app", kind="line", time=0.0):
         tail = self.tails.setdefault(service, [])
@@ -101,10 +104,10 @@ class Member:
 
 
 @pytest.fixture
-def members():
+def members(tmp_path):
     made = {}
     for name in "abc":
-        made[name] = Member(name, made)
+        made[name] = Member(name, made, tmp_path)
     return SimpleNamespace(**made)
 
 
@@ -197,7 +200,7 @@ async def test_a_units_journal_goes_between_the_marks_of_the_guard(members, monk
 
     async def journalctl(command):
         commands.append(command)
-        return "" if "--after-cursor=s=9" in command else json.dumps(record)
+        return json.dumps(record)
 
     monkeypatch.setattr(unit_journal, "execute", journalctl)
     members.b.may_lead = False
@@ -214,6 +217,22 @@ async def test_a_units_journal_goes_between_the_marks_of_the_guard(members, monk
     later = await members.a.logs("web", after=log.cursors)
     assert later.entries == []
     assert later.cursors == log.cursors
+
+
+async def test_a_units_earlier_password_stays_masked(members, monkeypatch, tmp_path):
+    async def journalctl(command):
+        record = {"__CURSOR": "s=9", "__REALTIME_TIMESTAMP": "2", "MESSAGE": "Old5ecret Zq7Xw9Kp"}
+        return json.dumps(record | {"_NAMESPACE": "shop"})
+
+    monkeypatch.setattr(unit_journal, "execute", journalctl)
+    former_variables.remember(tmp_path, [evolve(WEB, name="old", env=(("KEY", "Old5ecret"),))])
+    former_variables.remember(tmp_path, [])
+    former_variables.remember(tmp_path, [WEB])
+
+    log = await members.a.logs("web")
+    assert {*texts(log)} == {"${KEY} ${KEY}"}
+    assert log.archive == "journalctl --namespace=+shop -u web.service"
+    assert (tmp_path / former_variables.FILE_NAME).stat().st_mode & 0o077 == 0
 
 
 async def test_a_journal_that_cannot_be_read_is_named(members, monkeypatch):

@@ -15,7 +15,6 @@ from msgspec.structs import replace
 from nefia.api.remarks.units import UnitNotReloaded
 from nefia.api.services import BEFORE_START_RUNS, ServiceDetail
 from nefia.base.errors import GuardLost, ServiceFailed
-from nefia.base.mask import Mask
 from nefia.base.secret_files import UnusableFile
 from nefia.config import ServiceConfig
 from nefia.config.confinement import is_confined
@@ -42,6 +41,7 @@ from nefia.guard.kinds.factory import to_section
 from nefia.linux.netlink import NETLINK_ROUTE, Netlink
 from nefia.node.settings import script_digests
 from nefia.services import systemd_units
+from nefia.services.former_variables import mask_of
 from nefia.services.guarded.hook_script import build_hook_script
 from nefia.services.guarded.promotions import Promotions
 from nefia.services.interface import Remains, Tenure
@@ -375,10 +375,11 @@ class UnitService(ExternalService[SystemdConfig]):
         # systemctl's own message only points to the journal.
         unit = self.config.unit
         seconds = self.config.start_timeout
-        mask = Mask(self.config.env)
-        if error and (cause := await systemd_units.logged_cause(unit, seconds, mask)):
-            return f"{unit} says: {cause}"
-        return error
+        if not error:
+            return ""
+        mask = await self._read(mask_of, self._guard.state_dir, self.config)
+        cause = await systemd_units.logged_cause(unit, seconds, mask)
+        return f"{unit} says: {cause}" if cause else error
 
     async def _monitor(self) -> None:
         self.has_failed(await self._guard.units.end_of(self.config.unit))
