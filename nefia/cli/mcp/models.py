@@ -16,7 +16,18 @@ from msgspec import NODEFAULT, inspect
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, create_model, model_validator
 
 from nefia.admin import verdict
-from nefia.api import cluster, conditions, history, kv, members, queue, services, sessions, status
+from nefia.api import (
+    cluster,
+    conditions,
+    history,
+    kv,
+    members,
+    queue,
+    service_logs,
+    services,
+    sessions,
+    status,
+)
 from nefia.api.docstrings import field_doc
 from nefia.api.hub import people
 from nefia.base.text import nesting
@@ -195,6 +206,7 @@ Removed = _model(members.PeerRemoved, Answer, "warning", before=_Quorum, after=_
 Transferred = _model(members.Transferred, Repaired, "phases")
 History = _listed(cluster.History, "events", _Event)
 Services = _listed(cluster.Services, "services", _Service)
+ServiceLog = _listed(service_logs.ServiceLog, "entries", _with_texts(service_logs.LogEntry, "text"))
 QueuePage = _model(queue.QueuePage, Answer, queues=Annotated[list[_Queue], BeforeValidator(_named)])
 TaskPage = _listed(queue.TaskPage, "tasks", _Task)
 OneTask = _model(queue.OneTask, Answer, task=_ShownTask)

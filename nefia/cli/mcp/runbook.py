@@ -51,7 +51,8 @@ def runbook(
    member: no change is possible without a majority. If a majority is permanently lost, only
    `nefia cluster recover` helps, which is the operator's decision.
 3. With a leader, the cluster works while `failure_tolerance` is 0 or more. At 0, the next failure
-   stops it. {named("service.list")} has each service's last error, and
+   stops it. {named("service.list")} has each service's last error,
+   {named("service.logs")} has its output, and
    {named("cluster.history")} shows what happened before.
 
 {_commands(named)}

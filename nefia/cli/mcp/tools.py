@@ -15,7 +15,7 @@ from pydantic import BaseModel, BeforeValidator, Field
 
 from nefia.admin.client import Answer, CallOptions
 from nefia.admin.verdict import Verdict, ask_verdict
-from nefia.api import cluster, conditions, kv, queue, sessions
+from nefia.api import cluster, conditions, kv, queue, service_logs, sessions
 from nefia.api.action import Access, Request
 from nefia.api.hub import people
 from nefia.api.members import Transferred
@@ -27,6 +27,8 @@ MAX_CALLS_AT_ONCE = 8
 """The most concurrent requests to the daemon. Further tool calls wait."""
 DEFAULT_PAGE_RECORDS = 20
 """The default number of records in a result."""
+DEFAULT_LINES = 50
+"""Enough of a service's output for a traceback."""
 READ_SECONDS = 5.0
 CHANGE_SECONDS = 30.0
 SLOW_SECONDS = 150.0
@@ -297,6 +299,16 @@ TOOLS = (
         cluster.ServiceList,
         models.Services,
         redefines={"local": (_OwnServices, False)},
+    ),
+    Tool(
+        "service.logs",
+        "A service's output",
+        "Show what a service has recently printed on all members, oldest first, with marks for its "
+        "starts and ends. It needs no leader. Its variables are masked, and long lines are cut.",
+        service_logs.ServiceLogs,
+        models.ServiceLog,
+        ("name", "lines"),
+        redefines={"lines": (_Limit, DEFAULT_LINES)},
     ),
     Tool(
         "service.restart",

@@ -8,6 +8,7 @@ READING = {
     "nefia.cluster.conditions",
     "nefia.cluster.history",
     "nefia.service.list",
+    "nefia.service.logs",
     "nefia.queue.stats",
     "nefia.queue.list",
     "nefia.queue.show",
