@@ -38,6 +38,8 @@ Version: TypeAlias = tuple[int, int]
 OLDEST = 2, 85
 """That of RHEL 9."""
 WITH_WILDCARDS = 2, 86
+IN_FILE_ORDER = 2, 86
+"""Earlier versions put each `server=` line before those that they have read, so ask it first."""
 CURRENT = 2, 90
 
 _OPTIONS = (
@@ -102,7 +104,7 @@ def hosts_file(names: Names, hub: Iterable[Interface], devices: Iterable[Wiregua
     return "".join(lines)
 
 
-def servers_file(dns: TunnelDns, hub: Iterable[Interface]) -> str:
+def servers_file(dns: TunnelDns, hub: Iterable[Interface], version: Version = CURRENT) -> str:
     """A domain without an address is answered from the hosts alone."""
     own = own_domains(dns, hub)
     lines = [f"server=/{domain}/\n" for domain in own]
@@ -115,7 +117,7 @@ def servers_file(dns: TunnelDns, hub: Iterable[Interface]) -> str:
         if not any(is_in_domain(name, domain) for domain in own):
             lines.append(f"server=/{name}/\n")
             lines += [f"server=/*.{name}/{address}\n" for address in upstreams_for(name, dns)]
-    return "".join(lines)
+    return "".join(lines if version >= IN_FILE_ORDER else reversed(lines))
 
 
 def own_domains(dns: TunnelDns, hub: Iterable[Interface]) -> list[str]:

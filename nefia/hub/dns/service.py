@@ -83,6 +83,7 @@ class DnsService:
         """The tunnel's `Admission`, its admitted peers, from which the files were written."""
         self._files: dict[str, str] = {}
         self._pid = 0
+        self._version = dnsmasq.CURRENT
         self._findings: upstreams.Findings = {}
         self._failed_upstreams: upstreams.Failures = {}
 
@@ -92,14 +93,14 @@ class DnsService:
         self._findings = {}
         self._failed_upstreams = {}
         try:
-            version = await trio.to_thread.run_sync(
+            self._version = await trio.to_thread.run_sync(
                 dnsmasq.installed_version, abandon_on_cancel=True
             )
         except OSError as error:
             raise ServiceFailed(f"dnsmasq does not run: {error}") from None
         try:
             await self._write_files()
-            options = dnsmasq.options_file(version) + dnsmasq.order_option(self.dns)
+            options = dnsmasq.options_file(self._version) + dnsmasq.order_option(self.dns)
             dnsmasq.write(self._directory, {dnsmasq.OPTIONS: options})
         except OSError as error:
             raise ServiceFailed(f"its files cannot be written: {error}") from None
@@ -168,7 +169,7 @@ class DnsService:
             names = Names(published_names.resolved(dns, directory.policy), directory.held_names())
             return {
                 dnsmasq.HOSTS: dnsmasq.hosts_file(names, hub.addresses, admission.peers.values()),
-                dnsmasq.SERVERS: dnsmasq.servers_file(ordered, hub.addresses),
+                dnsmasq.SERVERS: dnsmasq.servers_file(ordered, hub.addresses, self._version),
             }
 
         files = await trio.to_thread.run_sync(generate, abandon_on_cancel=True)

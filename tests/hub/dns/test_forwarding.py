@@ -3,6 +3,7 @@
 from ipaddress import ip_address, ip_interface
 
 import pytest
+from msgspec.structs import replace
 
 from nefia.hub.dns import dnsmasq
 from nefia.state.records import NamedAddresses, TunnelDns
@@ -19,6 +20,14 @@ DNS = TunnelDns(
     forwards=tuple(NamedAddresses(domain, (OFFICE,)) for domain in FORWARDED),
     servers=(NamedAddresses("wiki.example.com", ("10.1.0.20",)),),
 )
+
+
+@pytest.mark.parametrize(("version", "step"), [((2, 85), -1), ((2, 86), 1), ((2, 90), 1)])
+def test_the_first_upstream_is_asked_first_by_each_version(version, step):
+    """2.85 asks the last line's server first."""
+    dns = replace(DNS, upstreams=("192.0.2.1", "192.0.2.2"))
+    asked = dnsmasq.servers_file(dns, HUB, version).splitlines()[::step]
+    assert asked.index("server=192.0.2.1") < asked.index("server=192.0.2.2")
 
 
 def upstreams_of(name):
