@@ -90,6 +90,9 @@ class GrantActions:
         try:
             return await self.invite(request, new_secret())
         except (Conflict, TooLarge) as error:
+            if error.details.get("reason") == "no_address":
+                _, directory = await self._hubs.find(self.served(request.service))
+                directory.file.require_room(directory.service)
             raise _for_operator(error, request.name) from None
 
     @performs(api.TunnelInvitations)

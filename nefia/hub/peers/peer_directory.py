@@ -128,6 +128,30 @@ class FilePeers:
         own = [each.network for each in self.hub.addresses if each.network.num_addresses > 1]
         return tuple(filter(is_routable, dict.fromkeys(map(str, own))))
 
+    def require_room(self, service: str) -> None:
+        """Raise Conflict if peers of the file have all networks of an IP version to themselves.
+
+        `AllowedIPs = 10.77.0.2/24` is often copied from a device's own Address.
+        """
+        for is_ipv6 in (False, True):
+            networks = [each for each in self.networks if (":" in each) == is_ipv6]
+            owners = [self._owner_of_all(each) for each in networks]
+            if owners and all(owners):
+                raise Conflict(
+                    f"{service} has no free address, since the AllowedIPs of the peer {owners[0]} "
+                    f"in its file take all of {networks[0]}",
+                    hint=f"write that peer's address there with /{128 if is_ipv6 else 32}, "
+                    "and run nefia config push",
+                )
+
+    def _owner_of_all(self, network: str) -> str:
+        """Return the name or the key of a peer whose network contains `network`, or ""."""
+        first, last = span_of(network)
+        for ip, peer in self.overlapping(network):
+            if span_of(ip)[0] <= first and last <= span_of(ip)[1]:
+                return peer.name or peer.public_key
+        return ""
+
     @cached_property
     def reserved(self) -> tuple[str, ...]:
         """The parts of `networks` that the file uses. Adjacent ones are merged to save space."""
@@ -434,6 +458,8 @@ class PeerDirectory:
                 hint="write it with its prefix, such as 10.8.0.1/24, or give --allowed-ips",
             )
         file = self.file
+        if key not in self.records:
+            file.require_room(self.service)
         return replace(asked, sealed_key=sealed, networks=file.networks, reserved=file.reserved)
 
     def _require_not_own(self, key: str) -> None:
