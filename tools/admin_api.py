@@ -200,7 +200,7 @@ LIMITS: tuple[tuple[str, str, str], ...] = (
         f"{_size(MAX_UNSENT_BYTES)}, or at {_size(MAX_UNSENT_BYTES_OF_ALL)} for all clients",
         "",
     ),
-    ("connections", f"{MAX_CONNECTIONS}", "overloaded"),
+    ("connections", f"{MAX_CONNECTIONS}, and a few that only read status", "overloaded"),
     ("clients that watch", f"{MAX_WATCHERS}", "overloaded"),
     ("`payload`, `result`", f"{_size(limits.MAX_PAYLOAD_BYTES)} of JSON each", "too_large"),
     (

@@ -12,6 +12,7 @@ The cost of a client is bounded. While too many of its requests are unanswered o
 unread, the server stops reading from it. A client that does not read at all is disconnected.
 
 At the limit of connections, a new client takes the place of an idle one that has sent `kv_connect`.
+If none is idle, as when all wait for a frozen leader, it may still ask about the cluster's status.
 
 A *claim* is a worker's request for queued tasks. If the worker leaves without reading the answer,
 the server reports the claim as *unread*, so that its tasks are given back (`actions.requeue`).
@@ -65,6 +66,11 @@ from nefia.base.streams import peer_uid, receive, send_now
 
 CLAIMS = frozenset({"queue_claim", "queue_exchange"})
 MAX_CONNECTIONS = 512
+MAX_SPARE_CONNECTIONS = 64
+SPARE_SECONDS = 30.0
+"""Beyond its limit, the admin socket takes this many clients for this long, and only for reads."""
+OF_PROGRAMS = ("kv_", "queue_", "session_", "watch")
+"""How the actions begin that programs send in numbers. A spare connection does not serve them."""
 MAX_IN_FLIGHT_PER_CONNECTION = 4096
 """The most requests that were read but whose answers are not yet in the socket. At this limit the
 server stops reading from the client."""
@@ -138,7 +144,9 @@ async def serve_admin(
     Raises the errors of `socket_file.listening`.
     """
     async with listening(Path(path), group) as listener:
-        serve = partial(_admit, handler, propose, _Clients(unread, state_limit))
+        clients = _Clients(unread, state_limit)
+        clients.spare = _Clients(unread, state_limit)
+        serve = partial(_admit, handler, propose, clients)
         await trio.serve_listeners(serve, [listener], task_status=task_status)
 
 
@@ -184,10 +192,25 @@ async def _admit(
         why_full = f"has reached its limit of {clients.max_connections} clients"
     elif not clients.may_use_reserve and is_in_reserve(stream.socket.fileno()):
         why_full = "is near its limit on open files"
-    if why_full and not clients.close_longest_idle():
-        await _reject(stream, why_full)
-    else:
+    if not why_full or clients.close_longest_idle():
         await serve_connection(stream, handler, propose, clients)
+    elif clients.spare and len(clients.spare.all) < MAX_SPARE_CONNECTIONS:
+        with trio.move_on_after(SPARE_SECONDS):
+            await serve_connection(stream, _only_status(handler, why_full), None, clients.spare)
+    else:
+        await _reject(stream, why_full)
+
+
+def _only_status(handler: Handler, why_full: str) -> Handler:
+    def handle(
+        request: AdminRequest, reply: Reply
+    ) -> Callable[[], Awaitable[None]] | Stream | None:
+        if request.params.reads_only and not request.action.startswith(OF_PROGRAMS):
+            return handler(request, reply)
+        reply(Overloaded(f"the daemon {why_full}"))
+        return None
+
+    return handle
 
 
 async def serve_connection(
@@ -219,6 +242,8 @@ class _Clients:
         self.lines = YieldBudget(ROUND_BYTES)
         self.waits = trio.Semaphore(WAITS_PER_ROUND)
         self.max_connections = MAX_CONNECTIONS
+        self.spare: _Clients | None = None
+        """The clients beyond `max_connections`, if this socket takes any."""
         self.may_use_reserve = True
         """Whether they are served even if few open files are left."""
         self.max_in_flight = MAX_IN_FLIGHT_PER_CONNECTION

@@ -348,13 +348,21 @@ class TestSocket:
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(server, "MAX_CONNECTIONS", 1)
+        monkeypatch.setattr(server, "MAX_SPARE_CONNECTIONS", 1)
         path = tmp_path / "admin.sock"
-        async with serving(path):
+        async with serving(path, lambda request, reply: reply({})):
             first = Client(await trio.open_unix_socket(path))
             await first.send(line(id="1"))
             await first.answer()
             second = Client(await trio.open_unix_socket(path))
-            assert (await second.answer())["error"]["code"] == "overloaded"
+            for refused in line(id="1"), line("kv_get", key="a"):
+                await second.send(refused)
+                assert (await second.answer())["error"]["code"] == "overloaded"
+            await second.send(line("status"))
+            assert (await second.answer())["ok"] is True, "an operator still sees what is wrong"
+            beyond = Client(await trio.open_unix_socket(path))
+            assert (await beyond.answer())["error"]["code"] == "overloaded"
+            await beyond.stream.aclose()
             await first.stream.aclose()
             await second.stream.aclose()
             await trio.testing.wait_all_tasks_blocked()
