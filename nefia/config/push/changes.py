@@ -25,7 +25,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from nefia.base.encodings import decode_text
-from nefia.base.text import printable
+from nefia.base.text import format_size, printable
 from nefia.config.files.sets import FileSet
 from nefia.config.parsing.services_block import same
 from nefia.config.parsing.spelling import Spelled
@@ -221,8 +221,15 @@ def _sets(
 ) -> Iterator[str]:
     old = _entries(before, secret_paths)
     new = _entries(after, secret_paths)
+    tops = [Path(top) for each in after for top in each.paths]
+    arriving = {top for top in tops if top not in old and not reveal}
     for path, side in new.items():
         was = old.get(path)
+        if was is None and arriving & {path, *path.parents}:
+            # A whole program has no earlier version to be compared with.
+            if not arriving & {*path.parents}:
+                yield _arrival(path, new)
+            continue
         # Secrecy also depends on the directories above, which a push leaves as they are.
         if was is None or was._replace(is_secret=side.is_secret) != side:
             yield from _file(path, was, side, reveal)
@@ -237,6 +244,14 @@ def _sets(
     for path, side in old.items():
         if path not in new and any(above in new for above in path.parents):
             yield f"{side.kind} {path}: removed"
+
+
+def _arrival(top: Path, entries: dict[Path, _Side]) -> str:
+    sides = [side for path, side in entries.items() if path.is_relative_to(top)]
+    size = format_size(sum(len(side.content) for side in sides))
+    files = sum(side.kind != "directory" for side in sides)
+    count = f"{files} {'file' if files == 1 else 'files'}, " if len(sides) > 1 else ""
+    return f"{entries[top].kind} {top}: added ({count}{size})"
 
 
 def _absent(before: PushPlan, after: PushPlan) -> list[str]:
