@@ -6,6 +6,7 @@ The guard imports this module, so it must stay free of the event loop and of hea
 from __future__ import annotations
 
 import os
+import shlex
 import signal
 import socket
 import stat
@@ -29,7 +30,7 @@ def why_not_secret(path: Path, found: os.stat_result) -> str | None:
         return f"belongs to the user {found.st_uid}, who can read and change it"
     forbidden_bits = GROUP_WRITES_OTHERS_ANY if found.st_uid == 0 else OTHERS_ANY
     if mode & forbidden_bits:
-        return f"may be read by others (mode {mode:04o}); chmod 0600 {path}"
+        return f"may be read by others (mode {mode:04o}); chmod 0600 {shlex.quote(str(path))}"
     return None
 
 

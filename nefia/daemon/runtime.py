@@ -5,6 +5,7 @@ from __future__ import annotations
 import ctypes
 import gc
 import os
+import shlex
 import stat
 import sys
 from collections.abc import Awaitable, Callable, Mapping
@@ -66,13 +67,13 @@ def make_state_dir(config: Config) -> None:
     if found.st_uid not in (0, os.geteuid()):  # Another user may have created it meanwhile.
         raise Permission(
             f"the state directory {config.state_dir} belongs to the user {found.st_uid}",
-            hint=f"chown {os.geteuid()} {config.state_dir}",
+            hint=f"chown {os.geteuid()} {shlex.quote(str(config.state_dir))}",
         )
     mode = stat.S_IMODE(found.st_mode)
     if mode & 0o022:
         raise Permission(
             f"other users can write to the state directory {config.state_dir} (mode {mode:04o})",
-            hint=f"chmod 0700 {config.state_dir}",
+            hint=f"chmod 0700 {shlex.quote(str(config.state_dir))}",
         )
 
 

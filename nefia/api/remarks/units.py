@@ -20,7 +20,7 @@ class UnitNotReloaded(StatusWarning, tag="unit_not_reloaded"):
     unit: Public[str]
 
     says = "{unit} may still use its old files, since its reload has failed"
-    advice = "see journalctl -u {unit}, fix the files, and reload nefia"
+    advice = "see journalctl -u {unit:sh}, fix the files, and reload nefia"
 
 
 class UnitPartsUnlisted(MachineFault, tag="unit_parts_unlisted"):
@@ -93,7 +93,7 @@ class StrayUnitRuns(StatusWarning, tag="stray_unit_runs"):
         "{unit} runs on this node although nefia has not started it here, so it may run on two "
         "nodes ({error})"
     )
-    advice = "if it still runs, end it now with systemctl kill {unit}"
+    advice = "if it still runs, end it now with systemctl kill {unit:sh}"
 
 
 class UnitFileChanged(Notice, tag="unit_file_changed"):
@@ -105,7 +105,7 @@ class UnitFileChanged(Notice, tag="unit_file_changed"):
     says = "the unit file of {unit} has changed, and systemd has not read it"
     advice = (
         "run systemctl daemon-reload on each node. When a short interruption is acceptable, run "
-        "systemctl restart {unit} on the leader"
+        "systemctl restart {unit:sh} on the leader"
     )
     remedy = (
         "Run `systemctl daemon-reload` on each node. When a short interruption is acceptable, run "

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shlex
+import string
 from typing import Annotated, ClassVar, TypeAlias
 
 import msgspec
@@ -10,6 +12,13 @@ from msgspec import Meta, Struct
 Size: TypeAlias = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 Seconds: TypeAlias = Annotated[float, Meta(ge=0, le=1e9)]
 """The bounds keep a faulty member from storing a number that cannot be formatted."""
+
+
+class _Formatter(string.Formatter):
+    """`{unit:sh}` quotes a value for a command that the reader may paste into a shell."""
+
+    def format_field(self, value: object, format_spec: str) -> str:
+        return shlex.quote(str(value)) if format_spec == "sh" else format(value, format_spec)
 
 
 class Worded(Struct, tag_field="code", tag=""):
@@ -39,4 +48,4 @@ class Worded(Struct, tag_field="code", tag=""):
         for name, value in fields.items():
             if type(value) in (tuple, list):
                 fields[name] = ", ".join(map(str, value))
-        return template.format_map(fields)
+        return _Formatter().vformat(template, (), fields)

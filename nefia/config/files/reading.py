@@ -5,6 +5,7 @@ from __future__ import annotations
 import grp
 import os
 import pwd
+import shlex
 import stat
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, suppress
@@ -311,7 +312,8 @@ def _require_ordinary(real: Path, found: os.stat_result) -> None:
         )
     if found.st_mode & (stat.S_ISUID | stat.S_ISGID):
         raise InvalidConfiguration(
-            f"{real} is setuid or setgid, which nefia never copies", hint=f"chmod ug-s {real}"
+            f"{real} is setuid or setgid, which nefia never copies",
+            hint=f"chmod ug-s {shlex.quote(str(real))}",
         )
     if found.st_nlink > 1 and not is_protected(real):
         raise Permission(

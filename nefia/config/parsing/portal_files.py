@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import pwd
+import shlex
 import ssl
 import stat
 from collections.abc import Callable, Iterator
@@ -89,7 +90,7 @@ def find_account(config: PortalConfig) -> pwd.struct_passwd | None:
     except KeyError:
         raise InvalidConfiguration(
             f"this machine has no account {name}; run useradd --system --user-group --home-dir "
-            f"/nonexistent --shell /usr/sbin/nologin {name}"
+            f"/nonexistent --shell /usr/sbin/nologin {shlex.quote(name)}"
         ) from None
     if 0 in (account.pw_uid, account.pw_gid):
         raise InvalidConfiguration(f"the account {name} has root's user or group; name another")

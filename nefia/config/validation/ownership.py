@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 import os
+import shlex
 import stat
 from collections.abc import Iterator
 from pathlib import Path
@@ -89,7 +90,9 @@ def _why_changeable(place: Path, found: os.stat_result, *, is_end: bool) -> str 
         # Do not suggest a chown of somebody's home directory.
         if stat.S_ISDIR(found.st_mode) and not is_end:
             return f"{whose}, who can replace its content; use a directory that root owns"
-        return f"{whose}; chown root {place}"
+        # Without -h, the owner of a symlink's target would change instead.
+        option = "-h " if stat.S_ISLNK(found.st_mode) else ""
+        return f"{whose}; chown {option}root {shlex.quote(str(place))}"
     mode = stat.S_IMODE(found.st_mode)
     if not mode & OTHERS_WRITE:
         return None
@@ -97,7 +100,8 @@ def _why_changeable(place: Path, found: os.stat_result, *, is_end: bool) -> str 
         return None  # The kernel ignores the mode of a symlink.
     if stat.S_ISDIR(found.st_mode) and mode & stat.S_ISVTX and not is_end:
         return None  # In a sticky directory such as /tmp, users cannot replace each other's files.
-    return f"{place} may be written by others (mode {mode:04o}); chmod go-w {place}"
+    cure = f"chmod go-w {shlex.quote(str(place))}"
+    return f"{place} may be written by others (mode {mode:04o}); {cure}"
 
 
 def _name(uid: int) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import shutil
 import stat
 from collections.abc import Callable, Iterator, Sequence
@@ -86,7 +87,8 @@ def _check_tunnel_file(config: Config, service: WireguardConfig) -> Messages:
         yield f"{path} cannot be used: {getattr(error, 'strerror', None) or error}"
         return
     if stat.S_IMODE(mode) & stat.S_IRWXO:
-        yield f"{path} holds the private key, but other users can access it; chmod 0600 {path}"
+        cure = f"chmod 0600 {shlex.quote(str(path))}"
+        yield f"{path} holds the private key, but other users can access it; {cure}"
     if glob(UNIT_LINKS.format(escape(service.interface))):
         yield (
             f"systemd would start the tunnel too, on every node; run "
