@@ -67,7 +67,7 @@ def test_links_are_followed_and_judged_themselves(file: Path, tmp_path: Path) ->
     link.symlink_to("directory/../directory/file")
     assert why_not_root_only(link) is None
     os.chown(link, NOBODY, 0, follow_symlinks=False)
-    assert why_not_root_only(link) == f"{link} belongs to the user nobody; chown root {link}"
+    assert why_not_root_only(link) == f"{link} belongs to the user nobody; chown -h root {link}"
     os.chown(link, 0, 0, follow_symlinks=False)
     file.chmod(0o666)
     assert str(file) in (why_not_root_only(link) or "")

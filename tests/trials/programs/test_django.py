@@ -174,7 +174,7 @@ def test_a_typing_error_in_the_file_is_found_from_every_machine(site, shop):
     edit(first, "shop.settings", "shop.setings", "etc/shop.env")
     try:
         first.type(PUSH, fails=True)
-        cause = "No module named '${DJANGO_SETTINGS_MODULE}'"
+        cause = "No module named 'shop.setings'"
         for machine in site.machines:
             at_leisure(lambda it=machine: cause in it.ok("service", "logs", "shop"), "it is named")
     finally:
