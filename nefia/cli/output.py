@@ -203,7 +203,8 @@ def show_fields(fields: Mapping[str, object], narrowest: int = 0) -> None:
     """Print one `Label:  value` a line, with the values aligned."""
     width = max([narrowest, *(len(label) + 3 for label in fields)])
     for label, value in fields.items():
-        _show_row(("", label), (label + ":", cell(value)), (width - 1, 0))
+        state = 1 if label.lower() == "state" else None
+        _show_row(_text_stream(), (label + ":", cell(value)), (width - 1, 0), state)
 
 
 def show_record(record: object) -> None:
@@ -216,25 +217,24 @@ def show_table(
 ) -> None:
     """Print a table whose columns are at least as wide as `narrowest`, and one space apart."""
     cells = [[cell(value) for value in row] for row in rows]
-    widths = [0] * len(headers)
-    for row in (headers, *cells):
-        widths = [max(width, len(text)) for width, text in zip(widths, row, strict=True)]
+    widths = [max(map(len, column)) for column in zip(headers, *cells, strict=True)]
     for column, least in enumerate(narrowest):
         widths[column] = max(widths[column], least)
-    for row in (list(headers), *cells):
-        _show_row(headers, row, widths)
-
-
-def _show_row(headers: Sequence[str], row: Sequence[str], widths: Sequence[int]) -> None:
     stream = _text_stream()
-    gap = 0
-    for header, text, width in zip(headers, row, widths, strict=True):
-        if text:  # No line ends with spaces.
-            _write(stream, " " * gap)
-            _write(stream, text, _COLOURS.get(text, "") if header.lower() == "state" else "")
-            gap = 0
-        gap += max(width - len(text), 0) + 1
-    _write(stream, "\n")
+    state = next((n for n, header in enumerate(headers) if header.lower() == "state"), None)
+    for row in (headers, *cells):
+        _show_row(stream, row, widths, state)
+
+
+def _show_row(stream: TextIO, row: Sequence[str], widths: Sequence[int], state: int | None) -> None:
+    """`state` is the column that has colours. Each write is slow, so a row takes only few."""
+    text = " ".join(map(str.ljust, row, widths)).rstrip(" ") + "\n"
+    if state is not None and row[state] in _COLOURS:
+        start = sum(widths[:state]) + state
+        _write(stream, text[:start])
+        _write(stream, row[state], _COLOURS[row[state]])
+        text = text[start + len(row[state]) :]
+    _write(stream, text)
 
 
 def show_objects(rows: Iterable[Mapping[str, object]], keys: Sequence[str]) -> None:

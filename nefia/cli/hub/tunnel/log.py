@@ -9,7 +9,7 @@ import click
 from msgspec.structs import replace
 
 from nefia.api.hub import connection_log as api
-from nefia.api.values import Duration
+from nefia.api.values import LONG_PAGE_RECORDS, Duration
 from nefia.base.text import format_days, quoted
 from nefia.cli.confirmation import confirm
 from nefia.cli.framework import Group, Setup, pass_setup
@@ -69,7 +69,7 @@ def show(
         raise click.UsageError("Give either --at, or --since and --until.")
     if at is not None:
         since = until = at
-    request = api.LogShow(**filters)
+    request = api.LogShow(**filters, limit=LONG_PAGE_RECORDS)
     if since is not None:
         request = replace(request, since=_instant(since, time.min))
     if until is not None:
