@@ -26,7 +26,7 @@ from nefia.admin.attempts import TRANSIENT, pauses
 from nefia.admin.client import Abandoned, abandoned_when, new_request_id
 from nefia.admin.held_tasks import Held, HeldTasks, boot_time
 from nefia.admin.reports import Outcome
-from nefia.admin.typed_client import Client, _duration
+from nefia.admin.typed_client import Client, duration_of
 from nefia.api import queue as api
 from nefia.base.errors import (
     AddressUnavailable,
@@ -158,7 +158,7 @@ class Courier:
 
     def _wait_for_task(self) -> None:
         """Claim a single task. Other workers may be waiting too, and should each get one."""
-        wait = _duration("wait", WAIT_SECONDS)
+        wait = duration_of("wait", WAIT_SECONDS)
         try:
             self._exchange([], replace(self._wanted, limit=1, wait=wait))
         except _NO_EXCHANGE:

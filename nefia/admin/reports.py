@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from nefia.admin.task_text import result_text, shortened_error
-from nefia.admin.typed_client import _duration
+from nefia.admin.typed_client import duration_of
 from nefia.api.queue import Report, Task
 from nefia.api.values import Json
 from nefia.base.errors import InvalidArgument, NefiaError
@@ -64,7 +64,7 @@ class Outcome:
     def failed(cls, task: Task, failure: AttemptFailed) -> Outcome:
         report = Report(task.id, task.token, "failed", error=shortened_error(failure.error))
         if failure.retry_after is not None:
-            report.retry_after = _duration("retry_after", failure.retry_after)
+            report.retry_after = duration_of("retry_after", failure.retry_after)
         short = replace(report, error=failure.short_error) if failure.short_error else None
         return cls(report, short)
 

@@ -108,7 +108,7 @@ class Client:
             queue=api.DEFAULT_QUEUE if queue is None else queue,
             host=host or "",
             priority=priority or 0,
-            delay=_duration("delay", delay),
+            delay=duration_of("delay", delay),
             key="" if key is None else key,
             max_attempts=api.DEFAULT_MAX_ATTEMPTS if max_attempts is None else max_attempts,
         )
@@ -136,7 +136,7 @@ class Client:
             queue=api.DEFAULT_QUEUE if queue is None else queue,
             host=host or "",
             priority=priority or 0,
-            delay=_duration("delay", delay) if delay != 0 else api.AT_ONCE,
+            delay=duration_of("delay", delay) if delay != 0 else api.AT_ONCE,
             max_attempts=api.DEFAULT_MAX_ATTEMPTS if max_attempts is None else max_attempts,
         )
         tasks = tasks_of(payloads, keys, options)
@@ -162,8 +162,8 @@ class Client:
             queue=queue or "",
             host=host or "",
             or_no_host=or_no_host or False,
-            lease=_duration("lease", lease),
-            wait=_duration("wait", wait),
+            lease=duration_of("lease", lease),
+            wait=duration_of("wait", wait),
         )
         claim.order = order or claim.order
         return self._change(claim, request_id, wait).task or None
@@ -174,7 +174,7 @@ class Client:
         It is safe to repeat, so it gets no request id by itself: one would take room in the state.
         """
         _require_task(task)
-        extension = api.QueueExtend(task.id, task.token, _duration("lease", lease))
+        extension = api.QueueExtend(task.id, task.token, duration_of("lease", lease))
         return self._retried(extension, request_id).task
 
     def ack(self, task: Task, result: Any = None, *, request_id: str | None = None) -> Task:
@@ -192,7 +192,7 @@ class Client:
     ) -> Task:
         """Count a failed attempt of a claimed task. Raises LeaseLost and Conflict as `ack` does."""
         _require_task(task)
-        pause = None if retry_after is None else _duration("retry_after", retry_after)
+        pause = None if retry_after is None else duration_of("retry_after", retry_after)
         return self._change(api.QueueFail(task.id, task.token, error, pause), request_id).task
 
     def cancel(self, task_id: str, *, request_id: str | None = None) -> Task:
@@ -227,7 +227,7 @@ class Client:
         if not isinstance(task, str):
             _require_task(task)
         task_id = task if isinstance(task, str) else task.id
-        seconds = math.inf if timeout is None else _duration("timeout", timeout).ms / 1000
+        seconds = math.inf if timeout is None else duration_of("timeout", timeout).ms / 1000
         deadline = time.monotonic() + seconds
         pause = FIRST_POLL_SECONDS
         while True:
@@ -390,7 +390,7 @@ def _require_task(task: object) -> None:
         )
 
 
-def _duration(name: str, seconds: object) -> Duration:
+def duration_of(name: str, seconds: object) -> Duration:
     if not isinstance(seconds, int | float) or not 0 <= seconds < math.inf:
         raise InvalidArgument(f"{name} must be a number of seconds, 0 or more, not {seconds!r}")
     try:

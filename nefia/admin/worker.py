@@ -18,7 +18,7 @@ from nefia.admin.held_tasks import Lease as Lease
 from nefia.admin.reports import AttemptFailed, Outcome
 from nefia.admin.task_text import error_text
 from nefia.admin.termination import exits_noted, sigterm_deferred
-from nefia.admin.typed_client import Client, Task, _duration, default_worker_name
+from nefia.admin.typed_client import Client, Task, default_worker_name, duration_of
 from nefia.api.queue import QueueExchange
 from nefia.base.errors import InvalidArgument
 
@@ -74,7 +74,7 @@ class Worker:
             host=host or "",
             or_no_host=or_no_host or False,
             order=order or "fair",
-            lease=_duration("lease", lease),
+            lease=duration_of("lease", lease),
         )
         self._stopping = False
 

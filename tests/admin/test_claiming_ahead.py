@@ -141,8 +141,8 @@ def test_a_lease_is_confirmed_only_if_the_claim_is_old(daemon, work, monkeypatch
     perform = daemon.answers["queue_exchange"]
     daemon.answers["queue_exchange"] = late
     daemon.push(range(3))
-    work(last=2)
-    assert [each.params.id for each in daemon.requests if each.action == "queue_extend"] == ["1"]
+    work(lambda _: [it.params.id for it in daemon.requests if it.action == "queue_extend"], last=2)
+    assert [task.result for task in daemon.tasks()] == [b'["1"]'] * 3
 
 
 def test_a_result_that_is_too_large_spoils_no_other(daemon, work):

@@ -144,8 +144,9 @@ class TestTheTimeLimit:
             return "too late"
 
         daemon = work_once(client, tmp_path, do, time_limit=0.05)
-        [failure] = sent(daemon, "queue_fail")
-        assert failure.error == "the attempt has exceeded its time limit of 50ms"
+        # Both threads may send the report, under one request id.
+        [(_, error)] = {(each.request_id, each.error) for each in sent(daemon, "queue_fail")}
+        assert error == "the attempt has exceeded its time limit of 50ms"
         assert (held, sent(daemon, "queue_ack")) == ([False], [])
 
     def test_leaves_quick_work_alone(self, client, tmp_path):
