@@ -188,7 +188,7 @@ def test_a_full_state_costs_output_but_no_exit_code(tmp_path, retry_on):
     hosts = [f"web-{number}" for number in range(350)]
     loud = "head -c 15360 /dev/zero | tr '\\0' x; exit 3"
     with new_cluster(tmp_path, 1, raft=PATIENT) as cluster:
-        cluster.daemons[0].configure(state_limit="16MiB")
+        cluster.daemons[0].configure(state_limit="8MiB")
         daemon = cluster.form().wait_leader()
         work = "work", "--queue=q", "--concurrency=16", "--retry-on", retry_on, "--retry-after=0s"
         push = "push", "--queue=q", "--hosts", ",".join(hosts), "--wait", "--timeout=4m", "1"
