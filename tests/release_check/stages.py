@@ -269,6 +269,12 @@ DEBIAN = (
         (*CONTAINERS, debian("curl")),
         sample="the_example or burst or rq_shell",
     ),
+    trial(
+        "data",
+        "data",
+        (*CONTAINERS, debian("rsync"), *MICROMAMBA),
+        sample="guide or switchover_loses",
+    ),
     *compose_trials(
         "compose-fence",
         "test_failovers test_quadlet",
