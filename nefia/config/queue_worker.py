@@ -97,11 +97,6 @@ def undeclared_workers(services: Sequence[ServiceConfig]) -> Iterator[str]:
             )
 
 
-def worker_commands(services: Sequence[ServiceConfig]) -> list[CommandConfig]:
-    """Return the workers that are commands, and not units."""
-    return [each for each in services if isinstance(each, CommandConfig) and each.is_worker]
-
-
 def launcher_of_worker(service: object) -> str | None:
     """Return the program by which a service runs `nefia queue work`, or None if it does not."""
     if isinstance(service, CommandConfig) and service.is_queue_worker:
