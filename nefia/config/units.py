@@ -5,7 +5,10 @@ from __future__ import annotations
 import os
 import re
 import subprocess
+import time
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
 from typing import TypeAlias
 
@@ -17,6 +20,9 @@ ASK_SECONDS = 5.0
 DROP_INS = Path("/etc/systemd/system")
 BOOTED = Path("/run/systemd/system")
 """It exists if the machine runs systemd: sd_booted(3)."""
+STARTED = Path("/run/systemd/units")
+"""systemd keeps a link there for each unit that runs."""
+KEPT_SECONDS = 300
 STARTING_KEYS = ("ExecCondition", "ExecStartPre", "ExecStart", "ExecStartPost", "ExecReload")
 """The commands that a unit runs on the leader, as opposed to those of its stop."""
 GATING = ("UnitFileState", "ActiveState", "DropInPaths")
@@ -53,6 +59,24 @@ def show(pattern: str, *names: str) -> list[Shown]:
     except (OSError, subprocess.SubprocessError):
         return []
     return parse_shown(os.fsdecode(done.stdout), names)
+
+
+def show_recent(pattern: str, *names: str) -> list[Shown]:
+    """Like `show`, for a check that repeats. Blocks.
+
+    A pattern makes systemd send all properties of each unit. So the answer is kept until a unit
+    is started, stopped, enabled or disabled, and at most for `KEPT_SECONDS`.
+    """
+    stamps = [int(time.monotonic() / KEPT_SECONDS)]
+    for directory in (STARTED, *sorted(DROP_INS.glob("*.wants"))):
+        with suppress(OSError):
+            stamps.append(directory.stat().st_mtime_ns)
+    return _show_once(pattern, names, tuple(stamps))
+
+
+@lru_cache(1)
+def _show_once(pattern: str, names: tuple[str, ...], _stamps: object) -> list[Shown]:
+    return show(pattern, *names)
 
 
 def words(value: str) -> list[str]:

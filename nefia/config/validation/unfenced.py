@@ -73,12 +73,18 @@ def unfenced_starts(service: ProgramBase) -> Iterator[KeyMissing]:
         yield from _faults(service, key, _with_scripts(line, search_path(service, key)))
 
 
-def command_faults(services: Iterable[ServiceBase]) -> Iterator[MachineFault]:
-    """Yield the faults that even a command from before the upgrade has. Blocks."""
+def command_faults(
+    services: Iterable[ServiceBase], *, is_fresh: bool = True
+) -> Iterator[MachineFault]:
+    """Yield the faults that even a command from before the upgrade has. Blocks.
+
+    Unless it `is_fresh`, an earlier answer of systemd may be used.
+    """
     commands = [it for it in services if isinstance(it, CommandConfig) and not it.accept_unfenced]
     if not commands:
         return
-    loaded = units.show("*.service", "Id", "ExecStart", "WorkingDirectory", *units.GATING)
+    show = units.show if is_fresh else units.show_recent
+    loaded = show("*.service", "Id", "ExecStart", "WorkingDirectory", *units.GATING)
     ungated = [*filter(units.runs_ungated, loaded)]
     for command in commands:
         search = search_path(command, "run")

@@ -421,7 +421,7 @@ def _remarks_on(node_id: str, services: Sequence[ServiceConfig]) -> list[Remark]
         *missing_links(node_id, services),
         *data_in_files(services),
         *script_faults(services),
-        *command_faults(services),
+        *command_faults(services, is_fresh=False),
         *open_env_files(services),
         *unprotected_ports(services),
         *missing_keys(services),
