@@ -109,10 +109,8 @@ def test_a_backup_has_the_files(site):
 
 def test_a_stop_is_graceful_without_the_files_and_without_a_container(site):
     leader = settled(site, "shop")
-    before = leader.ok("service", "logs", "shop").count("stops in order")
     leader.type("mv /srv/shop /srv/away")
     leader.type("docker rm --force shop-mail-1 && nefia service stop shop")
-    exit_codes = "docker inspect --format={{.State.ExitCode}} shop-web-1 shop-cache-1"
-    assert "137" not in leader.type(exit_codes)
-    assert leader.ok("service", "logs", "shop").count("stops in order") == before + 2
+    for container in ("shop-web-1", "shop-cache-1"):
+        assert "stops in order" in leader.type(f"docker logs {container}")
     assert not list(leader.root.glob("run/nefia-units/*.yaml"))

@@ -108,7 +108,7 @@ def test_what_only_one_machine_has_is_named_before_any_failover(site):
     assert "may take 1m30s to stop" in notes
     refusal = first.type(PUSH, fails=True)
     assert "site mounts /srv/site/www, which this machine lacks" in refusal
-    assert "site mounts /srv/site/token, which this machine lacks" in refusal
+    assert "/srv/site/token" not in refusal.partition("error:")[2]  # The push copies a secret.
 
     with deployed(site, "site", READS_FILES, "files: [/srv/site]") as old:
         old.type("nefia cluster transfer-leader")
