@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Container, Sequence
 from contextlib import suppress
 
@@ -28,6 +29,7 @@ from nefia.config.tunnel.peer_names import as_stored
 from nefia.hub.actions.regrouping import Findings, GroupChange
 from nefia.hub.actions.together import commit_with_history
 from nefia.hub.hubs import Hubs
+from nefia.hub.peers.admission import PeerRegistry
 from nefia.hub.peers.peer_directory import (
     PeerDirectory,
     command_for,
@@ -40,8 +42,9 @@ from nefia.state.commands import (
     SetKeyDisabled,
 )
 from nefia.state.limits import MAX_LIFETIME_MS
-from nefia.state.records import Refusal
+from nefia.state.records import LastRights, PeerProfile, Refusal
 from nefia.state.tunnels.peers import Tunnels
+from nefia.state.tunnels.profiles import last_rights_of
 
 IMPORTED_AT_ONCE = 100
 """The most peers in one log entry, which every node applies without a pause."""
@@ -96,14 +99,19 @@ class PeerImport:
         members = self._hubs.member_ips()
         asked = [(self._command(directory, peer), peer.preshared_key) for peer in peers]
 
+        running = self._hubs.tunnels().keys()
+
         def complete() -> tuple[list[AddTunnelPeerV4], dict[str, str]]:
             protected = protected_networks(tunnel.config.interface, members)
+            former = _former_rights(directory.registry, running)
             commands = []
             refused = {}
             for command, preshared_key in asked:
                 if command.public_key in directory.records:
                     continue
                 try:
+                    for rights in former[command.public_key]:
+                        _require_no_wider(command, rights)
                     spelled = replace(command, name=directory.spelled(command.name))
                     commands.append(directory.addition(spelled, preshared_key, protected))
                 except (Conflict, InvalidArgument, TooLarge) as error:
@@ -140,6 +148,36 @@ class PeerImport:
                 raise result
             if isinstance(result, Refusal):
                 raise TooLarge(result.message)
+
+
+def _former_rights(
+    registry: PeerRegistry, tunnels: Container[str]
+) -> defaultdict[str, list[LastRights]]:
+    """Return by key what bound the peers that a restore has dropped, or whose tunnel is gone."""
+    former = defaultdict(list)
+    for place, peer in registry.peers.items():
+        profile = registry.profiles.get(place) or PeerProfile(*place)
+        if profile.last_rights:
+            former[peer.public_key].append(profile.last_rights)
+        elif peer.service not in tunnels and not peer.is_removed:
+            former[peer.public_key].append(last_rights_of(peer, profile))
+    return former
+
+
+def _require_no_wider(command: AddTunnelPeerV4, former: LastRights) -> None:
+    """An old file knows nothing of a later suspension, group or expiry, and must not lift them."""
+    if former.identity:
+        lacking = "person"
+    elif (former.group or former.has_lost_group) and not command.group:
+        lacking = "group"
+    elif former.expires_ms and not command.lifetime_ms:
+        lacking = "expiry"
+    else:
+        return
+    raise Conflict(
+        f"it would lose the {lacking} that it had before a restore, or in a former tunnel. If it "
+        "is to come back, add it with nefia tunnel add --public-key"
+    )
 
 
 def _try(
