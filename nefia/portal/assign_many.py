@@ -70,11 +70,11 @@ async def _take(visit: Visit, *, assigns: bool) -> Response:
 def _with_options(
     visit: Visit, row: int, asked: api.Assignment, handover: Handover | None, *, has_answer: bool
 ) -> api.Assignment:
-    """Add the row's checkboxes. At first, both are ticked for somebody who is not active."""
+    """Add the row's checkboxes. At first the key ends, and a leaver's device loses its group."""
     if handover is None or not handover.has_former_user:
         return asked
     drops_group = handover.leaves_inactive_person
-    ends_key = handover.ends_key_by_default
+    ends_key = True
     if has_answer:
         drops_group = bool(visit.form[f"drop_group_{row}"])
         ends_key = bool(visit.form[f"end_key_{row}"])
@@ -82,5 +82,5 @@ def _with_options(
         asked,
         drop_group=drops_group and handover.own_group is not None,
         end_key=ends_key and handover.keeps_key,
-        keep_key=handover.ends_key_by_default and not ends_key,
+        keep_key=not ends_key,
     )

@@ -52,8 +52,8 @@ async def _give(visit: Visit, device: Device) -> Response:
         )
     request.drop_group = bool(visit.form["drop_group"])
     request.end_key = bool(visit.form["end_key"])
-    # Only a box that was shown ticked, and was then cleared, keeps a leaver's key.
-    request.keep_key = kept.handover.ends_key_by_default and not request.end_key
+    # Only a box that was shown ticked, and was then cleared, keeps a former user's key.
+    request.keep_key = kept.handover.has_former_user and not request.end_key
     given = await visit.change(request)
     return visit.done(
         f"/device?{urlencode({'name': given.device.peer.name})}",

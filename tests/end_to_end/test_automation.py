@@ -203,7 +203,13 @@ def give_access(run, machine: ManualMachine) -> None:
     assert run("person unassigned")["count"]
     machine.install("/run/home/list.csv", "laptop, Tom\n", 0o600)
     assert run("person assign-many list.csv")["changed"]
-    for command in ("add Ann", "assign Ann laptop", "set Ann --group a", "unassign laptop", "list"):
+    for command in (
+        "add Ann",
+        "assign Ann laptop",
+        "set Ann --group a",
+        "unassign laptop --keep-key",
+        "list",
+    ):
         run(f"person {command}")
     run("tunnel log erase Ann --yes")
     for verb in ("show", "suspend", "resume", "remove"):

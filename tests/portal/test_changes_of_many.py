@@ -143,6 +143,7 @@ async def test_the_same_move_from_a_later_page_is_made_again(web, admin):
 
 async def test_a_repeated_list_gets_its_first_answer_from_another_node(web, admin):
     async def assign(rows):
+        rows = [each | {"keep_key": True} for each in rows]
         params = {"service": "wg0", "assignments": rows, "request_id": "once"}
         return await web.office.ask("person_assign_many", **params)
 

@@ -56,9 +56,9 @@ async def test_a_leavers_laptop_loses_its_group_and_key_unless_that_is_unticked(
     assert (await web.office.peer("laptop"))["public_key"] != key
 
 
-async def test_an_active_persons_laptop_keeps_both_and_the_gain_is_found_in_the_history(web, admin):
+async def test_an_active_persons_laptop_keeps_its_group_and_the_history_has_the_gain(web, admin):
     question = await admin.press(await admin.open("/device/assign?name=laptop"), "Give it to Ivy")
-    assert ticked(question) == []
+    assert ticked(question) == ["end_key"]
 
     assert "This has opened payroll." in (await admin.press(question, "Give it to Ivy")).text
     assert "laptop of Ivy" in (await admin.open("/history?search=payroll")).text
@@ -102,7 +102,7 @@ async def test_a_list_of_assignments_offers_the_same(web, admin):
     await web.office.ask("person_suspend", who="Lea")
     form = await admin.open("/people/assign")
     preview = await admin.press(form, "Preview", list="laptop,Ivy\npc,Ben")
-    assert ticked(preview) == ["drop_group_0", "end_key_0"]
+    assert ticked(preview) == ["drop_group_0", "end_key_0", "end_key_1"]
     assert OPENS not in preview.text
 
     preview = await admin.press(preview, "Assign devices", drop_group_0=None)

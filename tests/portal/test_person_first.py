@@ -117,7 +117,7 @@ async def test_a_guests_emptied_expiry_does_not_exempt_the_device_later(web):
     await admin.press(await admin.open("/device?name=kiosk"), "Save", expires="")
     assert (await office.peer("kiosk"))["expires_at"] is None
     await office.sign_in("bob")
-    await office.ask("person_assign", service="wg0", name="kiosk", who="Bob")
+    await office.ask("person_assign", service="wg0", name="kiosk", who="Bob", keep_key=True)
     await office.sign_in("bob")
     assert (await office.peer("kiosk"))["expires_at"]
 

@@ -11,7 +11,7 @@ pytestmark = pytest.mark.slow
 
 
 async def give(web, device, who):
-    await web.office.ask("person_assign", service="wg0", name=device, who=who)
+    await web.office.ask("person_assign", service="wg0", name=device, who=who, keep_key=True)
 
 
 async def key_of(web, device):
@@ -51,7 +51,10 @@ async def test_a_laptop_that_is_handed_on_no_longer_names_the_leaver(web, admin,
 
 async def test_a_list_drops_the_leavers_label_too_but_not_that_of_an_imported_device(web, admin):
     await web.office.tunnel("set", name="tablet", owner="Reception")
-    rows = [{"device": "pc", "person": "Ivy"}, {"device": "tablet", "person": "Ivy"}]
+    rows = [
+        {"device": "pc", "person": "Ivy", "end_key": True},
+        {"device": "tablet", "person": "Ivy"},
+    ]
     await web.office.ask("person_assign_many", service="wg0", assignments=rows)
     assert (await web.office.peer("pc"))["owner"] is None
     assert (await web.office.peer("tablet"))["owner"] == "Reception"

@@ -55,8 +55,8 @@ EndKey: TypeAlias = Annotated[
 KeepKey: TypeAlias = Annotated[
     bool,
     Meta(
-        description="Keep the device's key although the device, or the person whom it leaves, is "
-        "not active. That person's copy of its file can then work again."
+        description="Keep the device's key although it leaves a person, has expired or is "
+        "disabled. Its former user's copy of its file then works too."
     ),
 ]
 IsNamesake: TypeAlias = Annotated[
@@ -149,6 +149,9 @@ class PersonDetail(ReadResult, kw_only=True):
     warnings: tuple[str, ...] = ()
     """The upstreams of the hub's DNS that it loses with the person's devices, as sentences."""
     regroupings: Regroupings = ()
+    left_open: tuple[str, ...] = ()
+    """If the person is not active, the first 1000 working peers whose `owner` is their name, but
+    which belong to nobody or to somebody of another name."""
 
 
 class PersonPage(ReadResult):
@@ -262,7 +265,8 @@ class PersonDelete(Who, Change[PersonDetail]):
 
 class PersonAssign(OnPeer, kw_only=True):
     """Give a peer to a person, so that its access ends with theirs. Unless told otherwise, the peer
-    keeps its own group, and loses its key only if it leaves a person who is not active."""
+    keeps its own group, and loses its key if it leaves a person who is not active. A working peer
+    leaves its person only with `end_key` or `keep_key`."""
 
     action = "person_assign"
 

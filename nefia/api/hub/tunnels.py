@@ -208,16 +208,12 @@ class Handover(Struct, frozen=True, kw_only=True):
     """The group that an administrator gave the device, if the device keeps one. It applies
     whenever the device's person has none."""
     is_device_inactive: bool = False
-    """The device has itself expired, or it leaves a person while it is disabled."""
+    """The device has itself expired, or is disabled."""
 
     @property
     def has_former_user(self) -> bool:
         """Somebody else may have a copy of the device's file."""
         return self.former_person is not None or self.is_device_inactive
-
-    @property
-    def ends_key_by_default(self) -> bool:
-        return self.leaves_inactive_person or self.is_device_inactive
 
     @property
     def leaves_inactive_person(self) -> bool:

@@ -10,6 +10,8 @@ from nefia.admin.client import Answer
 from nefia.api.hub import assignments
 from nefia.api.hub import people as api
 from nefia.api.hub.access import described
+from nefia.base.errors import Conflict
+from nefia.base.text import listed
 from nefia.cli.completion import peer_names
 from nefia.cli.confirmation import confirm
 from nefia.cli.framework import Group, NefiaCommand, Setup, pass_setup
@@ -149,7 +151,7 @@ def suspend(setup: Setup, who: str) -> None:
     """End a person's connections, sign-ins and invitations, and keep them out until resume."""
     answer = setup.answer(api.PersonSuspend(who))
     _report(answer)
-    require_in_effect(setup, in_effect=answer.result.in_effect)
+    _require_shut_out(setup, answer.result)
 
 
 @person.command(cls=NefiaCommand)
@@ -170,13 +172,28 @@ def resume(setup: Setup, who: str) -> None:
 def remove(setup: Setup, who: str) -> None:
     """Suspend a person, and revoke the keys of all their devices permanently.
 
-    The peers that they have admitted for others, or that have the same owner, are listed and stay.
+    The peers that they have admitted for others are listed and stay. So do those that only have
+    their name as the owner, and the command exits with 1 while one of these works.
     """
     answer = setup.answer(api.PersonRemove(who))
     _report(answer)
     note("Their keys are revoked. A peer that was never assigned to them stays, whatever its name.")
     note("Their logged connections stay. `nefia tunnel log erase WHO` deletes those.")
-    require_in_effect(setup, in_effect=answer.result.in_effect)
+    _require_shut_out(setup, answer.result)
+
+
+def _require_shut_out(setup: Setup, leaver: api.PersonDetail) -> None:
+    """A label gives a device to nobody, so nefia cannot end it. But that is no success."""
+    require_in_effect(setup, in_effect=leaver.in_effect)
+    if leaver.left_open:
+        name = leaver.person.name
+        raise Conflict(
+            f"{name} is suspended, but these devices have the owner {name} and still work, since "
+            f"they do not belong to that person: {listed(leaver.left_open)}",
+            changed=True,
+            hint="end each with nefia tunnel remove DEVICE; or, if they have no copy of its file, "
+            "run nefia tunnel set DEVICE --unset owner",
+        )
 
 
 @person.command(cls=NefiaCommand)
@@ -224,7 +241,8 @@ def assign(setup: Setup, /, who: str, device: str, **options: Any) -> None:
     """Give an existing peer to a person, so that its access ends with theirs.
 
     The peer keeps its own group and its expiry. If it leaves a person who is not active, its key
-    is revoked, and it needs a new file. For a leaver's device, add --drop-group.
+    is revoked, and it needs a new file. If it leaves an active person, give --end-key or
+    --keep-key. For a leaver's device, add --drop-group.
     """
     if not who:  # An unset variable in a script must not free a leaver's device.
         raise click.UsageError("WHO is empty. To free a peer, use nefia person unassign.")
@@ -278,8 +296,8 @@ def unassigned(setup: Setup, service: str) -> None:
 def unassign(setup: Setup, /, device: str, **options: Any) -> None:
     """Let a peer belong to nobody. It keeps its own group and its expiry.
 
-    If it leaves a person who is not active, its key is revoked, and it needs a new file. For a
-    leaver's device, add --drop-group.
+    If it leaves a person who is not active, its key is revoked, and it needs a new file. If it
+    leaves an active person, give --end-key or --keep-key. For a leaver's device, add --drop-group.
     """
     _hand_over(setup, api.PersonAssign(device, who="", **options))
 

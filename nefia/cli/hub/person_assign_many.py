@@ -38,7 +38,7 @@ end_key_option = click.option(
 keep_key_option = click.option(
     "--keep-key",
     is_flag=True,
-    help="Keep the key although the device or its person is not active. Old copies can then work.",
+    help="Keep the device's key. Its former user's copy of its file then works too.",
 )
 
 
@@ -58,8 +58,9 @@ def assign_many(
 
     Each line of FILE has a device and a person, with a comma, a semicolon or a tab between them.
     A line without a person is skipped. If any other cannot be assigned, nothing changes.
-    A device that leaves a person who is not active loses its key. --drop-group, --end-key and
-    --keep-key apply only to the devices that leave another person, or have expired.
+    A device that leaves a person who is not active loses its key. One that leaves an active person
+    needs --end-key or --keep-key. These and --drop-group apply only to the devices that leave
+    another person, have expired or are disabled.
 
     Each 200 lines are one change. If a longer list is interrupted, run the command again.
     """

@@ -50,9 +50,8 @@ def note_handover(device: str, who: str, handover: Handover) -> None:
             f"reissue {device} for a link, or nefia tunnel rotate {device}."
         )
     elif handover.has_former_user:
-        level = "warning: " if handover.ends_key_by_default else ""
         former = handover.former_person or "somebody else"
         note(
-            f"{level}{device} keeps its key, so a copy that {former} has of its "
+            f"{device} keeps its key, so a copy that {former} has of its "
             f"file works too. To revoke it, run: {command} --end-key"
         )

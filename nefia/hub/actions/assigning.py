@@ -98,6 +98,7 @@ class Assigning:
         plan = await Plan.of(self._hubs, [replace(command, by=by)])
         keys = command.public_key, command.placeholder_key
         kept = handover.handover_of(command, peer, directory, self._hubs.now())
+        handover.require_decided(asked, peer.name, kept)
         return plan, _Effects(keys, bool(plan.events), plan.regroupings, kept)
 
     async def _command_for(

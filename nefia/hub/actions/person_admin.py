@@ -326,6 +326,8 @@ class PersonAdmin:
         grants = self._people.grants(who, roster.now)
         admitted = await self._hubs.in_thread(lambda: roster.admitted_by(who))
         same_owner = await self._hubs.in_thread(lambda: roster.with_same_owner(person))
+        disabled = self._node.machine.tunnels.disabled.records
+        left_open = await self._hubs.in_thread(lambda: roster.left_open(person, disabled))
         return api.PersonDetail(
             person=roster.shown(person, len(devices)),
             devices=devices,
@@ -334,6 +336,7 @@ class PersonAdmin:
             admitted=admitted[: api.MAX_LISTED_NAMES],
             admitted_count=len(admitted),
             same_owner=tuple(same_owner[: api.MAX_LISTED_NAMES]),
+            left_open=tuple(left_open[: api.MAX_LISTED_NAMES]),
         )
 
     def _device(self, peer: TunnelPeer, person: Person, roster: Roster) -> api.PersonDevice:

@@ -25,7 +25,7 @@ from nefia.hub.peers.known_peer import FILE, KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.peers.peer_settings import require_in_cluster
 from nefia.hub.people import namesakes
-from nefia.hub.people.handover import handover_of, settling_key
+from nefia.hub.people.handover import handover_of, require_decided, settling_key
 from nefia.hub.people.listing import Roster
 from nefia.hub.people.namesakes import KnownPeople
 from nefia.state.commands import AssignDevice, ChangePerson, Step
@@ -93,6 +93,16 @@ class Planner:
         expires_at = self.roster.instant(peer.expires_ms)
         before = api.Rights(former, peer.state.value, peer.group or None, expires_at)
         command = self._command(asked, peer, person) if changes else None
+        handover = None
+        if command:
+            handover = handover_of(command, peer, self.directory, self.roster.now)
+            try:
+                require_decided(asked, peer.name, handover)
+            except Conflict as error:
+                # By its handover, the caller knows that this row takes the options.
+                problem = _text(error)
+                refused = api.AssignmentResult(device=peer.name, problem=problem, handover=handover)
+                return Row(refused)
         result = api.AssignmentResult(
             device=peer.name,
             person_id=person.id,
@@ -101,9 +111,7 @@ class Planner:
             changes=changes,
             before=before,
             after=before,
-            handover=handover_of(command, peer, self.directory, self.roster.now)
-            if command
-            else None,
+            handover=handover,
         )
         steps: list[Step] = []
         if is_new and person.name not in self._added:

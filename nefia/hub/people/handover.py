@@ -3,6 +3,9 @@
 A leaver's laptop goes to an intern. The leaver's suspension binds it no longer, so a copy of its
 file would work again. Its key therefore ends with the handover, unless the request keeps it. So
 does the key of a device that has expired or is disabled, since its new person will be let in.
+
+The laptop may also change hands a day before its owner leaves. But a working device may just as
+well stay with one human, who has two entries. So the request has to say what becomes of that key.
 """
 
 from __future__ import annotations
@@ -12,7 +15,7 @@ from msgspec.structs import replace
 from nefia.api.hub.assignments import Assignment
 from nefia.api.hub.people import PersonAssign
 from nefia.api.hub.tunnels import Handover
-from nefia.base.errors import InvalidArgument
+from nefia.base.errors import Conflict, InvalidArgument
 from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.lost_keys import is_placeholder, new_ended_key, unknown_preshared_key
@@ -76,10 +79,22 @@ def handover_of(
     ends_key = command.placeholder_key and (
         is_leaver or is_inactive or not command.only_leavers_key
     )
+    is_disabled = peer.identity != command.identity and peer.public_key in registry.disabled
     return Handover(
         former_person=peer.person_name if changes_hands or is_leaver else None,
         is_former_active=changes_hands and not is_leaver,
         keeps_key=not (ends_key or is_placeholder(peer.public_key)),
         own_group=None if command.drops_group else own_group or None,
-        is_device_inactive=is_inactive,
+        is_device_inactive=is_inactive or is_disabled,
     )
+
+
+def require_decided(asked: PersonAssign | Assignment, device: str, handover: Handover) -> None:
+    """Raise Conflict if a former user's copy would go on working, and nobody has asked for that."""
+    if handover.has_former_user and handover.keeps_key and not asked.keep_key:
+        former = handover.former_person or "its former user"
+        raise Conflict(
+            f"{former} may have a copy of the file of {device}, which would go on working",
+            changed=False,
+            hint="add --end-key, and send a new file; or --keep-key, if it stays in the same hands",
+        )

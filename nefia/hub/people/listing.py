@@ -15,9 +15,11 @@ from nefia.base.errors import Conflict, NotFound
 from nefia.base.text import format_instant, listed
 from nefia.config.tunnel.peer_names import composed
 from nefia.hub.hubs import Hubs
+from nefia.hub.peers.known_peer import person_name
+from nefia.hub.peers.lost_keys import is_placeholder
 from nefia.hub.peers.people_index import PeopleIndex, cursor_of
 from nefia.hub.people.namesakes import KnownPeople
-from nefia.state.records import Identity, PeerProfile, Person
+from nefia.state.records import Identity, PeerProfile, PeerState, Person
 from nefia.state.tunnels import rule
 
 
@@ -108,6 +110,21 @@ class Roster:
         folded = {each.casefold() for each in labels if each}
         alike = (pair for label in folded for pair in self.index.by_owner.get(label, ()))
         return sorted(peer.name for peer, profile in alike if profile.identity != who)
+
+    def left_open(self, person: Person, disabled: Container[str]) -> list[str]:
+        """Return the working peers that bear the name of this person, who has no access."""
+        if rule.standing(person, self.now) == "active":
+            return []
+        names = {each.casefold() for each in (person.name, *person.former_names) if each}
+        labelled = (pair for name in names for pair in self.index.by_owner.get(name, ()))
+        found = []
+        for peer, profile in labelled:
+            state = rule.terms(peer, profile, self.records, self.now).state
+            works = state is PeerState.ACTIVE and peer.public_key not in disabled
+            is_namesakes = person_name(profile, self.records).casefold() in names
+            if works and not is_namesakes and not is_placeholder(peer.public_key):
+                found.append(peer.name)
+        return sorted(found)
 
     def admitted_by(self, who: Identity) -> list[str]:
         admitted = self.index.by_admitter.get(who, ())

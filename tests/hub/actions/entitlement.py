@@ -677,6 +677,10 @@ class Company:
     def handover_options(self, key: str) -> dict[str, bool]:
         """The tunnel's file has the printer's key too, so that one stays."""
         offered = ("keep_key",) if key == PRINTER else ("end_key", "keep_key", "", "", "")
+        owner = self.devices[key].owner
+        needs_choice = self.is_active(owner) if owner else key in self.disabled
+        if needs_choice:
+            offered = offered[:2]
         of_key = self.random.choice(offered)
         of_group = self.random.choice(("drop_group", "", "", ""))
         return dict.fromkeys(filter(None, (of_key, of_group)), True)

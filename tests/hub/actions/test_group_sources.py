@@ -25,7 +25,7 @@ async def group_of(office, name):
 
 
 async def assign(office, name, who):
-    await office.ask("person_assign", service="wg0", name=name, who=who)
+    await office.ask("person_assign", service="wg0", name=name, who=who, keep_key=True)
 
 
 async def contractors_device(office, name="laptop", who="bob"):

@@ -106,7 +106,7 @@ async def test_group_and_key_end_in_the_commit_that_gives_the_device_away(office
 
 async def test_the_options_work_after_the_device_was_given_away_without_them(office):
     key = await with_laptop(office)
-    await give(office, "Ivy")
+    await give(office, "Ivy", keep_key=True)
 
     ended = await give(office, "Ivy", end_key=True)
     assert ended["changed"]
@@ -138,7 +138,8 @@ async def test_a_refused_handover_ends_nothing(office):
     assert (await office.peer(key))["group"] == "finance"
 
 
-MANY = {"service": "wg0", "assignments": [{"device": "laptop", "person": "Newcomer"}]}
+ROW = {"device": "laptop", "person": "Newcomer", "keep_key": True}
+MANY = {"service": "wg0", "assignments": [ROW]}
 ON_LAPTOP = {"service": "wg0", "name": "laptop"}
 
 
@@ -149,7 +150,7 @@ ON_LAPTOP = {"service": "wg0", "name": "laptop"}
         ("finance", "staff", "person_set", {"who": "Lea", "unset": ["group"]}),
         ("staff", "", "person_set", {"who": "Ivy", "group": "finance"}),
         ("staff", "", "tunnel_set", {**ON_LAPTOP, "group": "finance"}),
-        ("finance", "staff", "person_assign", {**ON_LAPTOP, "who": "Ivy"}),
+        ("finance", "staff", "person_assign", {**ON_LAPTOP, "who": "Ivy", "keep_key": True}),
         ("finance", "staff", "person_assign", {**ON_LAPTOP, "who": "Ivy", "end_key": True}),
         ("finance", "staff", "person_assign_many", MANY),
     ],

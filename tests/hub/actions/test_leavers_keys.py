@@ -6,10 +6,10 @@ import pytest
 import trio
 
 from nefia.admin.actions.context import Context
-from nefia.base.errors import InvalidArgument
+from nefia.base.errors import Conflict, InvalidArgument
 from nefia.hub.peers.lost_keys import is_ended_key
 from nefia.node.replication.replica import Replica
-from nefia.state.commands import ChangePerson
+from nefia.state.commands import AssignDevice, ChangePerson
 from nefia.state.records import Identity
 from tests.hub.actions.office import new_key
 from tests.hub.actions.restoring import access
@@ -67,10 +67,30 @@ async def test_a_suspended_persons_key_ends(office, monkeypatch, door, level):
 
 
 @every_door
-async def test_an_active_persons_key_stays(office, door):
+@pytest.mark.parametrize("level", [10, 11])
+async def test_a_laptop_that_is_handed_on_before_its_owner_leaves(office, monkeypatch, door, level):
+    monkeypatch.setattr(Replica, "feature_level", level)
     key = await with_laptop(office)
-    await door(office)
-    assert key in access(office)
+
+    with pytest.raises(Conflict, match="Lea may have a copy"):
+        await door(office)
+    await office.ask("person_remove", who="Lea")
+
+    assert key not in access(office)
+
+
+@every_door
+@pytest.mark.parametrize(("option", "is_kept"), [("keep_key", True), ("end_key", False)])
+async def test_an_active_persons_key_goes_as_asked(office, door, option, is_kept):
+    key = await with_laptop(office)
+    await door(office, **{option: True})
+    assert (key in access(office)) == is_kept
+
+
+async def test_a_device_whose_key_has_ended_needs_no_choice(office):
+    await with_laptop(office)
+    await assign(office, who="Lea", end_key=True)
+    assert (await assign(office))["changed"]
 
 
 @every_door
@@ -124,20 +144,31 @@ async def test_an_inactive_devices_key_stays_if_that_is_asked(office, shut_out):
 
 
 @pytest.mark.parametrize("door", [assign, assign_many, assign_in_portal, assign_many_in_portal])
-@pytest.mark.parametrize(("shut_out", "is_kept"), [(expire, False), (disable, True)])
 @pytest.mark.parametrize("level", [10, 11])
-async def test_a_device_of_nobody_loses_its_key_if_it_has_expired(
-    office, monkeypatch, door, shut_out, is_kept, level
-):
+async def test_a_device_of_nobody_loses_its_key_if_it_has_expired(office, monkeypatch, door, level):
     monkeypatch.setattr(Replica, "feature_level", level)
     key = await with_laptop(office)
-    await unassign(office)
-    await shut_out(office)
+    await unassign(office, keep_key=True)
+    await expire(office)
 
     await door(office)
     await let_in_again(office)
 
-    assert (key in access(office)) == is_kept
+    assert key not in access(office)
+
+
+@pytest.mark.parametrize("door", [assign, assign_many, assign_in_portal, assign_many_in_portal])
+async def test_a_disabled_device_of_nobody_needs_a_choice(office, door):
+    key = await with_laptop(office)
+    await unassign(office, keep_key=True)
+    await disable(office)
+
+    with pytest.raises(Conflict, match="its former user may have a copy"):
+        await door(office)
+    await door(office, keep_key=True)
+    await let_in_again(office)
+
+    assert key in access(office)
 
 
 async def test_an_expired_persons_key_ends(office):
@@ -157,9 +188,11 @@ async def test_a_key_ends_if_the_provider_has_refused_its_person(office):
 
 async def test_a_suspension_just_before_the_commit_counts(office, monkeypatch):
     key = await with_laptop(office)
+    await unassign(office, keep_key=True)
     commit = Context.commit
 
     async def after_suspension(self, command, *more):
+        await commit(self, AssignDevice("wg0", key, Identity.local("Lea")), "")
         await commit(self, ChangePerson(Identity.local("Lea"), "Lea", is_suspended=True), "")
         return await commit(self, command, *more)
 

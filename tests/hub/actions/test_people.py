@@ -63,7 +63,7 @@ async def test_an_assignment_does_not_hide_who_has_seen_a_key(office):
     await office.tunnel("add", name="imported", public_key=new_key())
     await office.sign_in("bob")
     for name in (phone, "spare", "imported"):
-        await ada("assign", name=name, who="bob")
+        await ada("assign", name=name, who="bob", keep_key=True)
     assert (await office.ask("person_remove", who="eve"))["admitted"] == [phone, "spare"]
     assert (await office.ask("person_remove", who="ada"))["admitted"] == ["imported"]
 

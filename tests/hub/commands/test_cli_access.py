@@ -240,7 +240,7 @@ def test_a_handover_says_what_the_device_keeps(tmp_path):
         run("person", "unassign", "a", "--drop-group", "--end-key")
         assert sent(fake) == {"who": "", "drop_group": True, "end_key": True}
     assert "a keeps its own group finance" in said
-    assert "warning: a keeps its key, so a copy that Lea has of its file works too" in said
+    assert "a keeps its key, so a copy that Lea has of its file works too" in said
     assert "run: nefia person unassign a --end-key" in said
 
 

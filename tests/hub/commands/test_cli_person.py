@@ -20,6 +20,15 @@ def test_a_removal_names_what_it_leaves(tmp_path):
     assert "never assigned to them stays" in result.stderr
 
 
+@pytest.mark.parametrize("command", ["suspend", "remove"])
+def test_a_leavers_labelled_device_fails_the_command(tmp_path, command):
+    answer = DETAIL | {"left_open": ["tablet"], "in_effect": True}
+    with FakeDaemon(tmp_path, **{f"person_{command}": answer}):
+        result = run("person", command, "Bob")
+    assert result.exit_code == 1
+    assert "that person: tablet" in " ".join(result.stderr.split())
+
+
 def test_a_limit_of_0_is_set_and_empty_values_are_unset(tmp_path):
     with FakeDaemon(tmp_path, person_set=DETAIL) as fake:
         run("person", "set", "Bob", "--device-limit", "0", "--group", "", "--expires", "never")
