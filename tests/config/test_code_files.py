@@ -6,8 +6,7 @@ import pytest
 
 from nefia.config import units
 from nefia.node.settings import file_digests
-from tests.config.test_running_twice import loaded
-from tests.config.test_unfenced import exec_line, script
+from tests.config.what_runs import exec_line, loaded, script
 
 
 def code(config):

@@ -226,7 +226,7 @@ def test_another_environment_file_is_drift(tmp_path):
     file.write_text("A=1\n")
     before = config_digests(config)
     file.write_text("A=2\n")
-    assert config_digests(config)[str(file)] != before[str(file)]
+    assert config_digests(config)[f"{file}/"] != before[f"{file}/"]
 
 
 def test_the_validator_gets_the_variables_of_the_file(tmp_path):

@@ -1,20 +1,12 @@
 """Settings with which a service would run on two nodes are invalid."""
 
-import json
-
 import pytest
 
 from nefia.base.errors import InvalidConfiguration
-from nefia.config import load
 from tests.cli.fake_daemon import run
+from tests.config.what_runs import loaded
 
 IDENTITY = {"node_id": "n1", "bind_addr": "127.0.0.1:9700", "advertise_addr": "127.0.0.1:9700"}
-
-
-def loaded(directory, **values):
-    path = directory / "nefia.yaml"
-    path.write_text(json.dumps(values))
-    return load(path, state_dir=str(directory), environ={}, is_root=False)
 
 
 @pytest.mark.parametrize("section", [IDENTITY, {"may_lead": False}, {"raft": {"max_pool": 2}}])

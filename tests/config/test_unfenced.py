@@ -14,6 +14,7 @@ from nefia.config.schema.services import CommandConfig, HookConfig
 from nefia.config.validation.unfenced import command_faults, unit_faults
 from nefia.raft.leader_preference import FailedChecks
 from nefia.services.checks.eligibility import EligibilityCheck
+from tests.config.what_runs import exec_line, script
 from tests.waiting import eventually
 
 
@@ -94,13 +95,6 @@ def test_a_unit_that_nothing_stops_is_named(service, is_named):
     assert [each.code() for each in missing_keys([service])] == ["unit_not_fenced"] * is_named
 
 
-def script(path, text, first_line="#!/bin/sh\n"):
-    path.parent.mkdir(exist_ok=True)
-    path.write_text(f"{first_line}{text}\n")
-    path.chmod(0o755)
-    return path
-
-
 @pytest.mark.parametrize(
     "call",
     ["exec {}/inner", "nice inner", '"$(dirname "$0")/inner"', '"$HERE/inner"', ". {}/library"],
@@ -123,12 +117,6 @@ def test_text_that_is_only_printed_starts_nothing(tmp_path):
     usage = script(tmp_path / "start", "echo 'try docker run shop'\nlogger systemctl start a\napp")
     program = script(tmp_path / "app.py", '"""docker run shop"""', "#!/usr/bin/python3\n")
     assert missing_keys([command(str(usage)), command(str(program))]) == []
-
-
-def exec_line(line):
-    """Return an Exec property as systemd 252 shows it."""
-    state = "start_time=[n/a] ; stop_time=[n/a] ; pid=0 ; code=(null) ; status=0/0"
-    return f"{{ path={line.split()[0]} ; argv[]={line} ; ignore_errors=no ; {state} }}"
 
 
 @pytest.mark.parametrize(

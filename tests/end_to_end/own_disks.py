@@ -103,3 +103,14 @@ def machines(directory: Path, count: int) -> Iterator[tuple[Cluster, list[Daemon
             made.append(DaemonWithDisk(directory, f"node-{number}"))
             stack.enter_context(made[-1].namespace)
         yield stack.enter_context(Cluster(list[Daemon](made))), made
+
+
+def script(machine, name, text):
+    machine.write(f"shop/{name}", f". {machine.seen}/shop/version\n{text}\n")
+    return ["/bin/sh", f"{machine.seen}/shop/{name}"]
+
+
+def shop_of(machine, **keys):
+    machine.write("shop/version", "VERSION=1\n")
+    run = script(machine, "web", 'echo "serving $VERSION"; exec sleep 1000')
+    return {"name": "web", "kind": "command", "run": run, "files": [f"{machine.seen}/shop"]} | keys

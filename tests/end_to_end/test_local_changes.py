@@ -3,8 +3,7 @@
 import pytest
 
 from tests.config.pushed_files import as_root, with_namespaces
-from tests.end_to_end.own_disks import machines
-from tests.end_to_end.test_pushed_data import shop_of
+from tests.end_to_end.own_disks import machines, shop_of
 
 pytestmark = [pytest.mark.end_to_end, as_root, with_namespaces]
 

@@ -10,7 +10,7 @@ import pytest
 
 from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from tests.config.pushed_files import as_root, with_namespaces
-from tests.end_to_end.own_disks import machines
+from tests.end_to_end.own_disks import machines, script, shop_of
 from tests.waiting import at_leisure
 
 pytestmark = [pytest.mark.end_to_end, as_root, with_namespaces]
@@ -18,22 +18,11 @@ pytestmark = [pytest.mark.end_to_end, as_root, with_namespaces]
 LAST_WITHOUT_THE_RULE = "d02d434"
 
 
-def script(machine, name, text):
-    machine.write(f"shop/{name}", f". {machine.seen}/shop/version\n{text}\n")
-    return ["/bin/sh", f"{machine.seen}/shop/{name}"]
-
-
 def orders(machine, more=0, name="shop/db.sqlite3"):
     with closing(sqlite3.connect(machine.disk / name)) as database, database:
         database.execute("create table if not exists orders (id)")
         database.executemany("insert into orders values (?)", [(1,)] * more)
         return database.execute("select count(*) from orders").fetchone()[0]
-
-
-def shop_of(machine, **keys):
-    machine.write("shop/version", "VERSION=1\n")
-    run = script(machine, "web", 'echo "serving $VERSION"; exec sleep 1000')
-    return {"name": "web", "kind": "command", "run": run, "files": [f"{machine.seen}/shop"]} | keys
 
 
 def level_of(machine):

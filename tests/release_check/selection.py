@@ -26,7 +26,7 @@ GATE = (
     "guest:short",
     "units:short",
     "programs:short",
-    "compose-fence:short",
+    "compose-fence-debian:short",
     "upgrades-busy",
     # Trials on real daemons, and samples of the long checks.
     "failovers:short",

@@ -119,7 +119,7 @@ def compose_trials(
     tests = " ".join(f"compose/{each}.py" for each in modules.split())
     needs = CONTAINERS + needs
     return (
-        trial(name, tests, needs, sample=sample),
+        trial(f"{name}-debian", tests, needs, sample=sample),
         trial(f"{name}-newest", f"{tests} --newest-compose", needs + MICROMAMBA, sample=sample),
     )
 
@@ -139,6 +139,7 @@ SIMULATIONS = (
     Stage(
         "seeds-jobs", [f"{SIMULATE} jobs --seconds 40 --seeds {{4|200|2000}} --hash-seeds {{1|4}}"]
     ),
+    Stage("seeds-workers", [f"{SIMULATE} workers --seconds 20 --seeds {{2|60|1000}}"]),
     Stage("seeds-kv", [f"{SIMULATE} kv --seconds 30 --seeds {{2|60|1000}} --hash-seeds {{1|4}}"]),
     Stage("seeds-provisioning", [f"{SIMULATE} provisioning --seeds {{1|20|300}}"]),
     Stage(

@@ -100,7 +100,7 @@ def test_each_trial_runs_once_and_each_sample_is_of_its_stage():
     staged = []
     for stage in STAGES:
         [whole, *_] = stage.in_form(FULL).commands()
-        if "--form" in whole and "trixie" not in whole:
+        if "--form" in whole and {"trixie", "--newest-compose"}.isdisjoint(whole):
             tests = selected(trials, whole)
             assert set() < selected(trials, *stage.in_form(SHORT).commands()) <= tests, stage.name
             staged += tests

@@ -13,7 +13,8 @@ from tests.lab.machines.images import scratch, with_packages
 from tests.lab.machines.nspawn import nspawn
 from tests.lab.procedures import PUSH, YAML, form_cluster, own_config, status_of
 from tests.lab.site import Site
-from tests.trials.programs.steps import MOVE_SECONDS, set_services
+from tests.trials.programs.steps import MOVE_SECONDS
+from tests.trials.units.steps import codes, configure
 from tests.waiting import at_leisure
 
 INSTALL = """set -e
@@ -34,15 +35,6 @@ def site(debian, image, timeouts) -> Iterator[Site]:
         first.write(YAML, own_config(first, timeouts))
         form_cluster(first, second)
         yield site
-
-
-def configure(site: Site, *services: str):
-    set_services(site.machines[0], f"services: [{', '.join(services)}]\n")
-    return site.machines[0]
-
-
-def codes(machine, level: str) -> set[str]:
-    return {each["code"] for each in status_of(machine).get(level, ())}
 
 
 def wire(machine, network: str) -> None:

@@ -11,7 +11,7 @@ from tests.lab.machines.images import scratch
 from tests.lab.machines.nspawn import nspawn
 from tests.lab.procedures import PUSH, YAML, form_cluster, own_config
 from tests.lab.site import Site
-from tests.trials.units.test_machine_faults import codes, configure
+from tests.trials.units.steps import codes, configure
 from tests.waiting import at_leisure
 
 UNITS = "etc/systemd/system"
