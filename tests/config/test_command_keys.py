@@ -214,9 +214,10 @@ def test_a_diff_hides_an_environment_file_whatever_its_mode(open_directory, is_l
 def test_a_diff_hides_secret_variables_in_any_file(open_directory, name):
     file = open_directory / "settings"
     config = configure(open_directory / "etc", files=[file])
+    file.touch()
+    file.chmod(0o644)
     before = PushPlan.present(config)
     file.write_text(f"{name}='hunter 2'\n")
-    file.chmod(0o644)
     assert describe(before, PushPlan.present(config))[-1] == f"  + {name}=(hidden)"
 
 
