@@ -32,11 +32,11 @@ def median_ms(call: Callable[[], object], count: int) -> float:
 def main() -> None:
     import pyetcd
 
-    client = nefia.Client()
-    kv = client.kv
+    kv = nefia.Client().kv
     while not (text := kv.get(PLAN, default="").value):
         time.sleep(0.1)
     plan = json.loads(text)
+    client = nefia.Client(plan["socket"])
     etcd = pyetcd.client(plan["host"], plan["port"])
     calls: dict[str, Callable[[], object]] = {
         "nefia put": lambda: kv.put(KEY, VALUE),

@@ -47,6 +47,7 @@ def measure(directory: Path, rounds: int) -> dict[str, list[float]]:
         host, _, port = etcd.leader.rpartition(":")
         kv = nefia.Client(cluster.leader.socket).kv
         plan = {"host": host, "port": int(port), "rounds": rounds, "calls": CALLS}
+        plan["socket"] = str(cluster.leader.socket)
         kv.put(python_calls.PLAN, json.dumps(plan))
         for _ in range(rounds * MAX_SECONDS_A_ROUND):
             time.sleep(1)

@@ -55,7 +55,7 @@ def fill(hub: NamespaceMachine, devices: int) -> None:
     def has_last_entry() -> bool:
         assert hub.process.poll() is None, hub.log_text
         page = hub.ask("tunnel_log", limit=1) or {"entries": []}
-        return [each["first_seen"] for each in page["entries"]] == [last]
+        return any(each["first_seen"] >= last for each in page["entries"])
 
     at_leisure(has_last_entry, "the log is filled", PATIENCE_SECONDS, pause=1)
     hub.stop()
