@@ -12,8 +12,8 @@ from pathlib import Path
 import msgspec
 from attrs import evolve, frozen
 
-from benchmarks.interfaces import connection_log
-from benchmarks.interfaces.hub import PATIENCE_SECONDS, Hub
+from benchmarks.cases import connection_log
+from benchmarks.cases.hub import PATIENCE_SECONDS, Hub
 from benchmarks.portal import add_peers
 from nefia.api.hub.access_policy import Policy
 from nefia.api.hub.assignments import MAX_ASSIGNMENTS

@@ -1,3 +1,15 @@
+"""Time each feature through each interface, on a hub of the usual size and one ten times as large.
+
+    python -m benchmarks.interfaces [--only queue,snapshot] [--repeats 5] [--cpu]
+
+It needs root. Each hub is one real daemon with its tunnel, its portal and an MCP server, and the
+two are asked in turn. The features fill the hubs one after the other (`cases.features`). Commands
+are timed as whole processes.
+
+The last column is the longest time for which the large hub's daemon answered nobody meanwhile.
+`--cpu` gives the CPU time of all processes instead of the wall time, for a machine that is busy.
+"""
+
 from __future__ import annotations
 
 import argparse
@@ -8,9 +20,8 @@ import time
 from collections.abc import Sequence
 from contextlib import ExitStack
 
-from benchmarks import interfaces
-from benchmarks.interfaces.features import FEATURES, Case
-from benchmarks.interfaces.hub import Hub
+from benchmarks.cases.features import FEATURES, Case
+from benchmarks.cases.hub import Hub
 from benchmarks.measure import machine, positive, require_known, shown
 from nefia.base.errors import NefiaError
 from tests.waiting import repeating
@@ -54,7 +65,7 @@ def print_row(cells: Sequence[object]) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(
-        description=interfaces.__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--only", type=lambda text: text.split(","), default=[*FEATURES])
     parser.add_argument("--repeats", type=positive, default=5, help="of a case, at most")

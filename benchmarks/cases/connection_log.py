@@ -10,7 +10,7 @@ import sys
 from unittest.mock import patch
 
 import nefia.cli
-from benchmarks.interfaces.hub import PATIENCE_SECONDS
+from benchmarks.cases.hub import PATIENCE_SECONDS
 from nefia.base.text import format_second
 from nefia.hub.link.endpoints import SIGHTINGS_PER_COMMAND, EndpointRecorder
 from nefia.state.records import PeerSighting

@@ -1,0 +1,1 @@
+"""The hubs and the cases of `benchmarks.interfaces`."""
