@@ -26,8 +26,10 @@ from tests.lab.machines.nspawn import NspawnMachine, base_image, nspawn
 from tests.lab.manual_hub import ManualHub
 from tests.lab.procedures import (
     MANUAL,
+    PUSH,
     VIRTUAL_IP,
     YAML,
+    edit,
     first_config,
     follower,
     form_cluster,
@@ -159,6 +161,9 @@ def hub(site: Site, package: Path, earlier_hub: ManualHub) -> ManualHub:
     assert not started & invocations(site), "a daemon or a guard of the earlier package still runs"
     causes = [cause for term, cause in elections(site).items() if term not in before]
     assert ["transferred the leadership" in cause for cause in causes] == [True], causes
+    first = site.machines[0]
+    edit(first, "    kind: command\n", "    kind: command\n    accept_local_data: []\n")
+    at_leisure(lambda: first.succeeds(PUSH), "all nodes know the key that status asks for")
     return earlier_hub
 
 

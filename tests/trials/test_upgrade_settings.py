@@ -199,4 +199,4 @@ def test_a_cluster_without_mtls_on_public_addresses(image: Path, package: Path, 
         for machine in site.machines:
             edit(machine, "  enabled: true\n", "  enabled: true\n  tls_enabled: false\n")
         upgrade(site, package)
-        at_leisure(site.healthy().runs_services, "the services run")
+        site.serving()

@@ -159,7 +159,8 @@ def test_a_disabled_unit_that_is_no_service_any_more_loses_its_gate(site: Site, 
 
     with client.away(because="the virtual IP is no service for a while"):
         run = "[nginx, -g, 'daemon off; error_log /opt/nginx.log;']"
-        configure(f"services: [{{name: web, kind: command, run: {run}}}]")
+        data = "accept_local_data: [/var/lib/nginx]"
+        configure(f"services: [{{name: web, kind: command, run: {run}, {data}}}]")
         hint = "sandbox of nefia-guard.service"
         at_leisure(lambda: hint in follower.cli("service", "list").stdout, "the error has a hint")
         assert all(map(has_gates, site.machines)), "nginx is enabled"
