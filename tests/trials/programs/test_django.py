@@ -122,7 +122,11 @@ from celery import Celery
 
 app = Celery(broker="redis://127.0.0.1")
 app.conf.beat_schedule = {"report": {"task": "report", "schedule": 1}}
-app.task(name="report")(lambda: Path("/var/lib/shop/report").touch())
+
+
+@app.task(name="report")
+def report():
+    Path("/var/lib/shop/report").touch()
 """,
     "/srv/node/package.json": '{"scripts": {"start": "node server.js"}}',
     "/srv/node/server.js": 'require("express")().use((_, it) => it.send("node")).listen(3000);',
