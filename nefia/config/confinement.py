@@ -16,7 +16,8 @@ from collections.abc import Iterable, Iterator
 
 from attrs import evolve
 
-from nefia.api.remarks.confinement import CannotConfine, DataNotDeclared
+from nefia.api.remarks.confinement import CannotConfine, DataIsNoDirectory, DataNotDeclared
+from nefia.api.remarks.remark import MachineFault
 from nefia.config.schema.service_base import Origin, ServiceBase
 from nefia.config.schema.services import CommandConfig
 from nefia.config.schema.top_level import Config
@@ -66,13 +67,15 @@ def check_changed_commands(config: Config) -> Iterator[Finding]:
             )
 
 
-def unconfinable(services: Iterable[ServiceBase]) -> Iterator[CannotConfine]:
-    """Yield a fault for each new command without a key, if this machine has no Landlock."""
-    for each in services:
-        if not isinstance(each, CommandConfig) or each.origin is not Origin.NEW:
-            continue
-        if _is_undeclared(each) and (reason := landlock.why_unavailable()):
-            yield CannotConfine(each.name, reason)
+def unconfinable(services: Iterable[ServiceBase]) -> Iterator[MachineFault]:
+    """Yield a fault for each command that this machine cannot confine as it must. Blocks."""
+    for command in (each for each in services if isinstance(each, CommandConfig)):
+        # `nefia data accept` has looked at the paths of the other two keys.
+        for path in filter(os.path.isfile, command.declared.accept_local_data):
+            yield DataIsNoDirectory(command.name, path)
+        needs_landlock = command.origin is Origin.NEW and _is_undeclared(command)
+        if needs_landlock and (reason := landlock.why_unavailable()):
+            yield CannotConfine(command.name, reason)
 
 
 def _is_old_and_undeclared(command: CommandConfig) -> bool:

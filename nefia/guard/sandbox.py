@@ -57,7 +57,8 @@ def require_writable(declared: Declared) -> None:
         if os.statvfs(directory).f_flag & os.ST_RDONLY and _is_closed(os.path.realpath(directory)):
             raise OSError(
                 f"its data in {directory} is read-only; on each node, add ReadWritePaths="
-                f"{_for_unit(directory)} with systemctl edit nefia-guard, and restart that unit"
+                f"{_for_unit(directory)} with systemctl edit nefia-guard, and restart that unit; "
+                "if it is meant to be read-only, mount it below /var"
             )
 
 

@@ -61,6 +61,11 @@ def test_the_settings_of_a_stored_version_are_carried_over_too(node):
     assert [*map(is_confined, node.load(*older).services)] == [False, False]
 
 
+def test_a_file_cannot_be_declared(node):
+    config = node.load(CLOCK | {"accept_local_data": [str(node.path)]})
+    assert verdict(config) == (True, ["data_is_no_directory"])
+
+
 def test_without_landlock_a_new_command_needs_a_key(upgraded, monkeypatch):
     monkeypatch.setattr(landlock, "why_unavailable", lambda: "its kernel lacks Landlock")
     assert verdict(upgraded.load(CLOCK)) == (False, ["data_not_declared"])

@@ -42,3 +42,14 @@ class CannotConfine(MachineFault, tag="cannot_confine"):
     service: Public[str]
     reason: Public[str]
     """Why Landlock cannot be used."""
+
+
+class DataIsNoDirectory(MachineFault, tag="data_is_no_directory"):
+    """A command's `accept_local_data` names a file, so the command could not start."""
+
+    headline = "accept_local_data of {service} names a file"
+    remedy = "Name the directory that has the file, and push."
+    says = "{path} in accept_local_data of {service} is a file, and not a directory"
+    advice = "name the directory that has the file"
+    service: Public[str]
+    path: str
