@@ -18,8 +18,6 @@ from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.base.threads import in_thread
 from nefia.config import Config, ServiceConfig, carried_over
 from nefia.config.loader import services_in_text
-from nefia.config.push.history import History
-from nefia.config.push.plan import PushPlan
 from nefia.node.node import Node
 
 if TYPE_CHECKING:
@@ -52,6 +50,10 @@ async def settle_after_upgrade(
 
 def _kept_services(config: Config, cluster_id: str) -> Iterator[ServiceConfig]:
     """Yield the services of each stored version, which a rollback may bring back. Blocks."""
+    # These load the libraries for TLS, which a plain daemon does without.
+    from nefia.config.push.history import History
+    from nefia.config.push.plan import PushPlan
+
     if config.path is None:
         return
     history = History(config.path, cluster_id)

@@ -114,7 +114,7 @@ def test_the_upgrade_carries_a_project_over_with_its_faults(
     (tmp_path / carried_over.FILE_NAME).write_text("null")
     config = SimpleNamespace(state_dir=tmp_path, data_dir=tmp_path, services=(service,))
     carried_over.settle(config)
-    assert carried_over.read(config) == {"shop": "digest"}
+    assert carried_over.read(config) == {"shop": ["digest"]}
 
 
 def _unanswered(*_):

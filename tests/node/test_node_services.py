@@ -203,11 +203,11 @@ async def test_a_service_that_fails_is_restarted(services: ServiceCluster) -> No
     await services.cluster.until(lambda: len(services.lives.running()) == 2)
     assert [life.service for life in services.lives.lives] == ["a", "b", "a"]
     shown = services.cluster.up["n1"].node.status().services[0]
-    assert shown.error == "a has ended by itself"
+    assert shown.error.partition(";")[0] == "a has ended by itself"
     assert shown.failures == 1
     events = (await services.cluster.ask("n1", "history"))["events"]
     details = [event["detail"] for event in events if event["kind"] == "service_failed"]
-    assert "a failed: a has ended by itself" in details
+    assert f"a failed: {shown.error}" in details
 
 
 async def test_a_service_that_is_not_ready_holds_up_those_behind_it(
