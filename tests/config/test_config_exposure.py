@@ -55,6 +55,8 @@ def test_only_roots_daemon_can_change_the_user(tmp_path: Path) -> None:
         ("{TOKEN: \u201c735291846\u201d}", "env.TOKEN: the value is in typographic quotes"),
         ("{TOKEN=735291846}", "env.TOKEN: has its value in its name; write `name: value`"),
         ("{TOKEN:735291846}", "env.TOKEN: has its value in its name"),
+        ("{TOKEN=735291846: x}", "env.TOKEN: has its value in its name"),
+        ("{TOKEN: abc,x735291846}", "env: has a name without a value; quote a value that has a"),
         ("TOKEN=735291846", "env: is a single value; write `name: value` lines"),
         ("[TOKEN=735291846]", "env: is a list"),
         ("{TOKEN: *735291846}", "is not valid YAML"),

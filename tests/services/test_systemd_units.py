@@ -54,7 +54,7 @@ def test_unit_names(tmp_path: Path, written: str, unit: str) -> None:
         ([{"unit": "getty@.service"}], "is a template"),
         ([{"unit": "nefia-guard"}], "nefia's own unit"),
         ([{"unit": "a"}, {"unit": "a.service"}], "is already used by services"),
-        ([{"unit": "a", "env": {"A=B": "c"}}], "is not a variable's name"),
+        ([{"unit": "a", "env": {"A-B": "c"}}], "is not a variable's name"),
         ([{"unit": "a", "env": {"NEFIA_TERM": "1"}}], "is set by nefia"),
     ],
 )

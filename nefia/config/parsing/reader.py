@@ -314,11 +314,14 @@ def _named_values(
         raise InvalidValue(_why_no_section(node, "name", is_secret=kind.of.is_secret))
     if len(_entries(node)) > kind.limit:
         raise InvalidValue(f"has {len(node.value)} names; write at most {kind.limit}")
-    for name_node, value in _entries(node):
+    for number, (name_node, value) in enumerate(_entries(node)):
         name = name_node.value if isinstance(name_node, ScalarNode) else ""
         inner = _joined(key, printable(name))
         line = name_node.start_mark.line + 1
-        if kind.of.is_secret and _is_null(value) and (glued := re.match(r"(\w*)[=:]", name)):
+        if kind.of.is_secret and node.flow_style and number and _is_null(value):
+            # In `{PASSWORD: abc,def}`, the second name is the rest of the password.
+            report.add(key, "has a name without a value; quote a value that has a comma", line)
+        elif kind.of.is_secret and (glued := re.match(r"(\w*)[=:]", name)):
             report.add(
                 _joined(key, glued[1]), "has its value in its name; write `name: value`", line
             )
