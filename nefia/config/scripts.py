@@ -31,6 +31,9 @@ _WORD = re.compile(r"""[^\s;&|()'"<>`=]+""")
 _SHELL = re.compile(r"(ba|da|z|k)?sh|source|\.")
 _OTHER_INTERPRETER = re.compile(r"(python|php)[0-9.]*|perl|ruby|node")
 _SHELL_SCRIPT = re.compile(rb"#!.*\b(ba|da|z|k)?sh\b")
+_CALL = re.compile(r"(?:system|run|call|check_output|[pP]open|exec\w*|spawn\w*)\(([^)]{0,500})")
+"""A call with which Python, Perl, Ruby, PHP or Node.js runs a command."""
+_PUNCTUATION = re.compile(r"""[\s,'"`\[\]]+""")
 _COMMENT = re.compile(r"(^|\s)#.*")
 
 
@@ -46,8 +49,18 @@ class Script:
             yield f"at {self.path}:{number}", _COMMENT.sub("", line)
 
     def text(self) -> str:
-        """Return its commands, each on one line."""
+        """Return its lines without comments. A continued line is joined to the next."""
         return "\n".join(line for _, line in self.lines()).replace("\\\n", " ")
+
+    def commands(self) -> str:
+        """Return the commands that it runs, each on one line.
+
+        In another language than the shell's, only a call's arguments count, since any other
+        text may be a message or documentation.
+        """
+        if self.is_shell:
+            return self.text()
+        return "\n".join(_PUNCTUATION.sub(" ", each) for each in _CALL.findall(self.text()))
 
 
 def scripts_of(line: str, search: SearchPath) -> list[Script]:

@@ -10,7 +10,7 @@ from typing import TypeAlias
 import trio
 
 from nefia.api.remarks import MachineFault
-from nefia.api.remarks.units import UnitHasTimer, UnitPartsUnlisted
+from nefia.api.remarks.units import UnitHasTimer, UnitPartsUnlisted, UnitStartsTimer
 from nefia.config.units import STARTING_KEYS, Shown, words
 from nefia.config.validation.unfenced import unit_faults
 
@@ -34,7 +34,11 @@ async def faults(listed: Mapping[str, Shown], show: Show) -> list[MachineFault]:
     for unit, shown in sorted(listed.items()):
         if timers := idle_timers(shown):
             found.append(UnitHasTimer(unit, timers))
-        parts = _parts_of(shown) | await _helpers_of(shown, listed, show)
+        helpers = await _helpers_of(shown, listed, show)
+        own_timers = {each for each in helpers if each.endswith(".timer")}
+        if own_timers:
+            found.append(UnitStartsTimer(unit, tuple(sorted(own_timers))))
+        parts = _parts_of(shown) | (helpers - own_timers)
         unlisted = await show(sorted(parts - listed.keys()), "Id", "LoadState")
         if installed := tuple(each["Id"] for each in unlisted if each["LoadState"] == "loaded"):
             found.append(UnitPartsUnlisted(unit, installed))
@@ -69,7 +73,7 @@ def _parts_of(shown: Shown) -> set[str]:
 
 
 async def _helpers_of(unit: Shown, listed: Collection[str], show: Show) -> set[str]:
-    """Return the services that run only because this unit pulls them in, and that outlast it.
+    """Return the services and timers that only this unit pulls in, and that outlast it.
 
     Suppose that `shop.service` wants `mailer.service` and `docker.service`. A boot starts Docker on
     every node, by the operator's choice. Only the shop starts the mailer, so the mailer is meant to
@@ -79,9 +83,9 @@ async def _helpers_of(unit: Shown, listed: Collection[str], show: Show) -> set[s
     helpers = set()
     newest = [unit]
     for _ in range(MAX_DEPTH):
-        kinds = (".service", ".target")
+        kinds = (".service", ".target", ".timer")
         pulled_in = {it for each in newest for it in _units_in(each, *_PULLED_IN, suffixes=kinds)}
-        names = ("Id", "Type", "ExecStop", *STARTED_BY, *_PULLED_IN)
+        names = ("Id", "LoadState", "Type", "ExecStop", *STARTED_BY, *_PULLED_IN)
         found = await show(sorted(pulled_in - own), *names)
         newest = [each for each in found if _units_in(each, *STARTED_BY) <= own]
         own |= {each["Id"] for each in newest}
@@ -90,6 +94,11 @@ async def _helpers_of(unit: Shown, listed: Collection[str], show: Show) -> set[s
 
 
 def _lasts(shown: Shown) -> bool:
-    """A oneshot unit leaves nothing running, unless it has something to stop."""
+    """A oneshot unit leaves nothing running, unless it has something to stop.
+
+    A timer goes on, unless it is bound to a unit.
+    """
+    if shown["Id"].endswith(".timer"):
+        return shown["LoadState"] == "loaded" and not shown["BindsTo"]
     is_service = shown["Id"].endswith(".service")
     return is_service and (shown["Type"] != "oneshot" or bool(shown["ExecStop"]))

@@ -13,6 +13,7 @@ from nefia.config.kinds import missing_keys
 from nefia.config.schema.services import CommandConfig, HookConfig
 from nefia.config.validation.unfenced import command_faults, unit_faults
 from nefia.raft.leader_preference import FailedChecks
+from nefia.services import unit_review
 from nefia.services.checks.eligibility import EligibilityCheck
 from tests.config.what_runs import exec_line, script
 from tests.waiting import eventually
@@ -96,6 +97,62 @@ def test_a_unit_that_nothing_stops_is_named(service, is_named):
 
 
 @pytest.mark.parametrize(
+    ("line", "is_named"),
+    [
+        ("systemctl restart app", True),
+        ("systemctl reload-or-restart app", True),
+        ("systemctl --no-block enable --now app", True),
+        ("systemctl --now enable app", True),
+        ("systemctl enable app --now", True),
+        ("/usr/sbin/service app start", True),
+        ("invoke-rc.d app restart", True),
+        ("/etc/init.d/app start", True),
+        ("systemctl is-active app || systemctl start app", True),
+        ("systemctl try-restart app", False),
+        ("systemctl try-reload-or-restart app", False),
+        ("systemctl enable app; systemctl disable --now other", False),
+        ("service app status", False),
+        ("nefia service restart app", False),
+    ],
+)
+def test_each_way_to_start_a_unit_is_named(line, is_named):
+    argv = ("sh", "-c", line)
+    hook = HookConfig(name="a", on_promote=argv)
+    checked = CommandConfig(name="b", run=("app",), ready=argv, check=argv)
+    keys = [each.key for each in missing_keys([hook, checked])]
+    assert keys == ["on_promote", "ready", "check"] * is_named
+    shown = defaultdict(str, Id="a.service", ExecStartPost=exec_line(f"/bin/sh -c {line}"))
+    assert [each.what for each in unit_faults(shown)] == ["another unit"] * is_named
+
+
+def test_a_check_may_probe_in_a_container():
+    service = CommandConfig(name="a", run=("app",), check=("docker", "run", "--rm", "probe"))
+    assert missing_keys([service]) == []
+
+
+def test_an_address_that_no_hook_removes_is_named():
+    add = ("ip", "-4", "addr", "add", "192.0.2.10/24", "dev", "eth0")
+    [fault] = missing_keys([HookConfig(name="a", on_promote=add)])
+    assert fault.code() == "address_not_removed"
+    assert missing_keys([HookConfig(name="a", on_promote=add, on_demote=("remove",))]) == []
+
+
+@pytest.mark.parametrize(
+    ("text", "codes"),
+    [
+        ('subprocess.run(["systemctl", "start", "a"])', ["unit_not_fenced"]),
+        ('check_call(\n    [\n "docker",\n "run", image]\n)', ["containers_not_fenced"]),
+        ("os.system(f'service {name} restart')", ["unit_not_fenced"]),
+        ('spawnSync("systemctl", ["start", "a"])', ["unit_not_fenced"]),
+        ('subprocess.run(["systemctl", "status"]); print("try systemctl start a")', []),
+    ],
+)
+def test_the_calls_of_a_script_in_another_language_are_read(tmp_path, text, codes):
+    program = script(tmp_path / "app", text, "#!/usr/bin/python3\n")
+    assert [each.code() for each in missing_keys([command(str(program))])] == codes
+
+
+@pytest.mark.parametrize(
     "call",
     ["exec {}/inner", "nice inner", '"$(dirname "$0")/inner"', '"$HERE/inner"', ". {}/library"],
 )
@@ -132,6 +189,7 @@ def test_text_that_is_only_printed_starts_nothing(tmp_path):
         ("ExecStart", "/usr/bin/podman run --name=a --replace --rm --cgroups=split -d a", None),
         ("ExecStartPre", "/usr/bin/systemd-run --wait chattr +i /a", None),
         ("ExecStartPre", "/usr/bin/docker pull shop", None),
+        ("ExecStart", "/etc/init.d/legacy start", None),
     ],
 )
 def test_a_unit_cannot_leave_its_fence(tmp_path, key, line, what):
@@ -139,6 +197,26 @@ def test_a_unit_cannot_leave_its_fence(tmp_path, key, line, what):
     line = line.format(script=script(tmp_path / "outer", inner))
     shown = defaultdict(str, {"Id": "a.service", key: exec_line("/bin/true") + exec_line(line)})
     assert [(it.key, it.what) for it in unit_faults(shown)] == ([(key, what)] if what else [])
+
+
+@pytest.mark.parametrize(
+    ("of_timer", "is_named"),
+    [
+        ({}, True),
+        ({"WantedBy": "a.service timers.target"}, False),
+        ({"BindsTo": "a.service"}, False),
+        ({"LoadState": "masked"}, False),
+    ],
+)
+async def test_a_timer_that_outlasts_its_unit_is_named(of_timer, is_named):
+    unit = defaultdict(str, Id="a.service", Wants="b.timer")
+    timer = defaultdict(str, Id="b.timer", LoadState="loaded", WantedBy="a.service") | of_timer
+
+    async def show(names, *_):
+        return [timer for name in names if name == "b.timer"]
+
+    found = await unit_review.faults({"a.service": unit}, show)
+    assert [each.code() for each in found] == ["unit_starts_timer"] * is_named
 
 
 @pytest.mark.parametrize(

@@ -44,13 +44,36 @@ class UnitNotFenced(KeyMissing, tag="unit_not_fenced"):
     )
     service: Public[str]
     key: Public[str]
-    """`before_start`, `run` or `on_promote`."""
+    """`before_start`, `run`, `on_promote`, `ready` or `check`."""
 
     says = (
         "{key} of {service} starts a systemd unit, which is not fenced, so after a switchover or a "
         "failover it may run on two nodes"
     )
-    advice = "list it as kind: systemd, or add accept_unfenced: true if two copies do no harm"
+    advice = (
+        "list it as kind: systemd, or add accept_unfenced: true if two copies do no harm. To "
+        "restart a unit only where it runs, write systemctl try-restart"
+    )
+
+
+class AddressNotRemoved(KeyMissing, tag="address_not_removed"):
+    """A hook adds an IP address, and has no `on_demote` that could remove it.
+
+    A service has this fault if it ran before 0.10.0, or if its script was edited in place.
+    """
+
+    headline = "two nodes may hold the address that {service} adds"
+    remedy = (
+        "Use `kind: address`, which fences the address, or remove it in `on_demote`. Look for "
+        "leftovers with `ip address` on each node."
+    )
+    service: Public[str]
+
+    says = (
+        "on_promote of {service} adds an IP address that nothing removes, so after a switchover "
+        "two nodes hold it"
+    )
+    advice = "use kind: address, or remove the address in on_demote"
 
 
 class ScriptLeavesFence(MachineFault, tag="script_leaves_fence"):
@@ -92,7 +115,8 @@ class UnitLeavesFence(MachineFault, tag="unit_leaves_fence"):
     )
     advice = (
         "run containers as kind: compose or as a Quadlet, and list any other unit as a service of "
-        "its own. If two copies do no harm, add this fault's code to ignore_warnings"
+        "its own. To restart a unit only where it runs, write systemctl try-restart. If two copies "
+        "do no harm, add this fault's code to ignore_warnings"
     )
 
 

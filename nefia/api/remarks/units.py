@@ -77,6 +77,28 @@ class UnitHasTimer(MachineFault, tag="unit_has_timer"):
     )
 
 
+class UnitStartsTimer(MachineFault, tag="unit_starts_timer"):
+    """Only a unit in `services:` starts a timer, and the unit's stop leaves that timer running."""
+
+    headline = "the timers that {unit} starts can run on every node"
+    remedy = (
+        "Take the timer out of the unit's dependencies, and run its job as a scheduled job. If it "
+        "is meant to run on every node, enable it with `WantedBy=timers.target`."
+    )
+    scope = "cluster"
+    subject_fields = ("unit",)
+    unit: Public[str]
+    units: Public[tuple[str, ...]]
+    """The timers."""
+
+    says = "{unit} starts {units} outside the fence, so after a switchover a job runs on two nodes"
+    advice = (
+        "to run the job on one machine only, take the timer out of the unit's dependencies and "
+        "follow docs/guides/scheduled-jobs.md. To run it on every node, enable the timer with "
+        "WantedBy=timers.target"
+    )
+
+
 class StrayUnitRuns(StatusWarning, tag="stray_unit_runs"):
     """A unit runs on this node without the lease, and systemd does not stop it."""
 

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator
 
 from nefia.api.remarks.remark import KeyMissing, MachineFault
 from nefia.api.remarks.unfenced import (
+    AddressNotRemoved,
     CommandIsAlsoUnit,
     ContainersNotFenced,
     ScriptLeavesFence,
@@ -22,23 +23,36 @@ from nefia.base.search_path import SearchPath
 from nefia.config import units
 from nefia.config.environment import search_path
 from nefia.config.schema.service_base import Origin, ServiceBase
-from nefia.config.schema.services import CommandConfig, ProgramBase
+from nefia.config.schema.services import CommandConfig, HookConfig, ProgramBase
 from nefia.config.schema.top_level import Config
 from nefia.config.scripts import scripts_of
 from nefia.config.validation.findings import Finding, services_of_kind
 
 STARTING_KEYS = ("before_start", "run", "on_promote")
+CHECKING_KEYS = ("ready", "check")
+"""A check often repairs what it finds, as in `systemctl is-active a || systemctl start a`."""
 
 _OPTIONS = r"(?:[ \t]+-[^\s;&|]+(?:[ \t]+[^-\s;&|][^\s;&|]*)?){0,20}"
 _STARTS_CONTAINERS = re.compile(
     rf"(?<![\w.-])(?:docker|podman|nerdctl)(?:-compose|{_OPTIONS}[ \t]+(?:compose|container))?"
     rf"{_OPTIONS}[ \t]+(?:run|start|restart|up)(?![\w./-])"
 )
-_STARTS_UNIT = re.compile(r"(?<![\w.-])systemctl(?:[ \t]+-\S+)*[ \t]+start(?![\w./-])")
+_STARTS_UNIT = re.compile(
+    r"""(?<![\w.-])(?:
+        systemctl(?:[ \t]+-\S+)*[ \t]+(?:start|restart|reload-or-restart)
+      | systemctl(?=[^;&|\n]*[ \t]--now\b)(?:[ \t]+-\S+)*[ \t]+(?:re)?enable
+      | (?:(?:service|invoke-rc\.d)[ \t]+|/etc/init\.d/)[^\s;&|]+[ \t]+(?:re)?start
+    )(?![\w./-])""",
+    re.VERBOSE,
+)
+"""A restart also starts a unit that is stopped. `try-restart` and `reload` do not."""
+_ADDS_ADDRESS = re.compile(r"(?<![\w.-])ip(?:[ \t]+-\S+)*[ \t]+a(?:ddr|ddress)? +(?:add|replace)\b")
 _SYSTEMD_RUN = re.compile(r"(?<![\w.-])systemd-run[ \t]")
 _DETACHED_SYSTEMD_RUN = re.compile(rf"{_SYSTEMD_RUN.pattern}(?!.*(?:--wait|--pipe))")
 _IN_OWN_CGROUP = re.compile(r"\bpodman\b[^;&|\n]*--cgroups[= ](?:split|disabled)\b")
 """A Quadlet's command. Its container stays in the unit's cgroup, and so inside the fence."""
+_OWN_INIT_SCRIPT = re.compile(r"^(/etc/init\.d/\S+).*")
+"""An init script that systemd calls runs its program itself, in the unit's cgroup."""
 _MENTION = re.compile(
     r"""(?<![^\s;&|(/])(?:echo|printf|logger|which|type|command[ ]-v)[ \t]
     (?:'[^'\n]*'|"(?:(?!\$\()[^"`\n])*"|[^;&|()`'"\n])*+(?!\|[^|])""",
@@ -100,7 +114,7 @@ def command_faults(
 def unit_faults(shown: units.Shown) -> Iterator[UnitLeavesFence]:
     """Yield a fault for each key of a unit that starts such things, or whose scripts do. Blocks."""
     for key in units.STARTING_KEYS:
-        lines = units.command_lines(shown[key])
+        lines = [_OWN_INIT_SCRIPT.sub(r"\1", it) for it in units.command_lines(shown[key])]
         text = "\n".join(_with_scripts(line, units.search_path(shown)) for line in lines)
         # A step that waits for systemd-run has ended before the unit's real work begins.
         systemd_run = _SYSTEMD_RUN if key == "ExecStart" else _DETACHED_SYSTEMD_RUN
@@ -111,18 +125,25 @@ def unit_faults(shown: units.Shown) -> Iterator[UnitLeavesFence]:
 
 
 def _with_scripts(line: str, search: SearchPath) -> str:
-    """Return the commands of a line and of its shell scripts."""
-    scripts = (each.text() for each in scripts_of(line, search) if each.is_shell)
+    """Return the commands of a line and of its scripts."""
+    scripts = (each.commands() for each in scripts_of(line, search))
     return _MENTION.sub("", "\n".join([line, *scripts]))
 
 
 def _unaccepted_lines(service: ProgramBase) -> Iterator[tuple[str, str]]:
-    for key in () if service.accept_unfenced else STARTING_KEYS:
+    for key in () if service.accept_unfenced else (*STARTING_KEYS, *CHECKING_KEYS):
         if argv := getattr(service, key, ()):
             yield key, " ".join(argv)
 
 
 def _faults(service: ProgramBase, key: str, commands: str) -> Iterator[KeyMissing]:
+    if key in CHECKING_KEYS:
+        # A check's `docker run` or `systemd-run` is a probe, which ends by itself.
+        if _STARTS_UNIT.search(commands):
+            yield UnitNotFenced(service.name, key)
+        return
+    if isinstance(service, HookConfig) and not service.on_demote and _ADDS_ADDRESS.search(commands):
+        yield AddressNotRemoved(service.name)
     if _STARTS_CONTAINERS.search(commands):
         yield ContainersNotFenced(service.name, key)
     # An `on_demote` is no fence: it may run late, and an enabled unit starts at a standby's boot.
