@@ -72,6 +72,12 @@ def test_a_lease_is_kept_until_its_task_is_reported():
     assert tasks.due_extension(10).task.id == "1"
 
 
+def test_a_result_after_the_time_limit_fails_even_if_no_thread_has_noticed():
+    tasks = holding(1, time_limit=1)
+    run(tasks, 0, 2)
+    assert sent(tasks, 3) == [("1", "failed")]
+
+
 def test_the_time_limit_counts_from_the_start_of_each_task():
     tasks = holding(2, time_limit=0.02)
     run(tasks, 0, 0.015)

@@ -161,11 +161,11 @@ class Choices:
             return tuple([self.value("id", str) for _ in range(self.of((1, 2, 3, 0)))])
         if name in ACCESS_PARTS:
             return self.of(ACCESS_PARTS[name])
-        if name in ("steps", "changes"):
-            kinds = get_args(commands.Step if name == "steps" else commands.ChangeOfAccess)
+        if name in ("steps", "changes", "reports"):
+            kinds = get_args(get_args(kind)[0])
             return tuple([self.part(self.of(kinds)) for _ in range(self.of((2, 1, 3, 0)))])
-        if name == "in_file":
-            return self.part(TunnelPeer) if self.happens() else None
+        if kind in (TunnelPeer | None, commands.ClaimInSlot | None):
+            return self.part(get_args(kind)[0]) if self.happens() else None
         if name in NESTED:
             return self.part(self.of(NESTED[name]))
         if name in ONLY:

@@ -34,8 +34,8 @@ WORKER_MUTANTS = (
         "nefia/admin/held_tasks.py",
         "if now >= held.lease._time_limit_at:",
         "if False:",
-        "tests/admin/test_worker.py::TestTheTimeLimit"
-        "::test_fails_the_attempt_while_the_work_still_hangs",
+        "tests/admin/test_held_tasks.py"
+        "::test_a_result_after_the_time_limit_fails_even_if_no_thread_has_noticed",
     ),
     _mutant(
         "SIGTERM ends it in the middle of a task",

@@ -67,6 +67,8 @@ def request(peer):
         (records.Grant("0" * 64, records.GrantKind.LINK, "wg0", "Anna"), 3),
         (records.TunnelAccess("wg0"), 3),
         (records.Request("id", b"", 0, records.KvOutcome(7)), 8),
+        (records.Slot("s", 1, records.Request("id", b"", 0, records.KvOutcome(7))), 9),
+        (records.Slot("s", 1, records.Request("id", b"", 0, records.LeasesOutcome(()))), 10),
         (records.Request("id", b"", 0, records.KvRefusal("not_found", "")), 8),
     ],
 )
@@ -82,7 +84,7 @@ def test_a_value_that_the_previous_release_would_call_corrupt_raises_the_format(
 def test_a_request_record_holds_only_outcomes_whose_format_is_known():
     """A new outcome has to raise its snapshot's format: see `Request.level_of_values`."""
     tags = {outcome.__struct_config__.tag for outcome in get_args(records.Outcome)}
-    assert tags == {1, 2, 3, 4, 5, 6, 10, 12, 20, 21, records.Denial.__struct_config__.tag}
+    assert tags == {1, 2, 3, 4, 5, 6, 10, 12, 13, 20, 21, records.Denial.__struct_config__.tag}
     cache = RequestCache(())
     cache.remember("id", RevokeGrants(""), records.Denial("signed_out"), 0)
     assert "id" not in cache
