@@ -293,6 +293,7 @@ def test_a_directory_that_a_units_user_can_write_is_data(tmp_path, monkeypatch):
     systemctl.write_text(f"#!/bin/sh\necho User={USER}; echo Group=\n")
     systemctl.chmod(0o755)
     monkeypatch.setenv("PATH", str(systemctl.parent), prepend=":")
+    monkeypatch.setattr("nefia.config.units.BOOTED", tmp_path)
     shop = Shop(tmp_path, user=None)
     shop.write("media/photo.jpg", "an upload", owner=USER)
     shutil.chown(shop.path / "media", USER)

@@ -50,7 +50,7 @@ DATA_MUTANTS = (
         "nefia/state/machine.py",
         "            data.void_after_recovery(self.service_lease, self.time_ms)\n",
         "",
-        AT_RANDOM,
+        "after_a_restore_or_a_recovery_the_service_waits",
     ),
     _mutant(
         "the holder has no role",
@@ -156,6 +156,20 @@ DATA_MUTANTS = (
         "        require_accepted(self._node(), drafted.places)\n",
         "",
         "tests/node/push/test_data.py",
+    ),
+    _mutant(
+        "a push or a rollback may drop the key",
+        "nefia/config/push/draft.py",
+        "if dropped := sorted(places - now.get(name, places)):",
+        "if dropped := []:",
+        "tests/node/push/test_data.py",
+    ),
+    _mutant(
+        "a start goes by the volume that a project had at the last reload",
+        KEEPER,
+        "self._fault(name, afresh=True)",
+        "self._fault(name, afresh=False)",
+        "a_start_looks_at_the_directory_that_the_service_would_use_now",
     ),
     _mutant(
         "files: may overlap the data",

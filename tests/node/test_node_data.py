@@ -11,6 +11,7 @@ import trio
 from attrs import evolve
 
 from nefia.base.errors import NefiaError
+from nefia.config.data_places import Place
 from nefia.state.restore import encode_step, steps
 from tests.node.data_site import (
     DIGEST_SECONDS,
@@ -206,6 +207,19 @@ async def test_all_data_has_one_holder(nursery):
     await site.accept("n1", ROWS)
     await site.until(site.is_calm)
     assert "one holder" in await refusal(site.accept("n2", "/srv/other"))
+
+
+@pytest.mark.release
+async def test_a_start_looks_at_the_directory_that_the_service_would_use_now(pinned):
+    """A project's file can be edited to name another volume, without a reload."""
+
+    async def other_volume(service):
+        return [Place("/var/lib/docker/volumes/new/_data", is_shared=False)]
+
+    with patch.object(pinned.machines["n1"], "places_of", other_volume):
+        await pinned.ask("n1", "service_restart", name="shop")
+        await holds(pinned, {"plain": "n1"}, seconds=2)
+    await holds(pinned, {"shop": "n1", "plain": "n1"}, seconds=1)
 
 
 # Going back in time.

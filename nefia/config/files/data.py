@@ -19,7 +19,6 @@ import os
 import pwd
 import shlex
 import stat
-import subprocess
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -34,9 +33,9 @@ from nefia.config.files.sets import Entry
 from nefia.config.schema.data import DATA_KEYS
 from nefia.config.schema.service_base import ServiceBase
 from nefia.config.schema.top_level import MAX_SERVICES
+from nefia.config.units import show
 
 SQLITE_HEADER = b"SQLite format 3\0"
-ASK_SECONDS = 5.0
 _JOURNALS = ("-wal", "-shm", "-journal")
 _EVERYBODY = "other"
 
@@ -99,12 +98,7 @@ def account_of_unit(unit: str) -> tuple[str | None, str | None]:
 @lru_cache(MAX_SERVICES)
 def _asked_account(unit: str, _minute: int) -> tuple[str | None, str | None]:
     """The daemon compares the files every few seconds, and reads them before each start."""
-    argv = ("systemctl", "show", "--property=User,Group", "--", unit)
-    try:
-        done = subprocess.run(argv, capture_output=True, text=True, timeout=ASK_SECONDS, check=True)
-    except (OSError, subprocess.SubprocessError):
-        return None, None  # A machine without systemd runs no unit.
-    shown = dict(line.split("=", 1) for line in done.stdout.splitlines())
+    shown = next(iter(show(unit, "User", "Group")), {})
     return shown.get("User") or None, shown.get("Group") or None
 
 

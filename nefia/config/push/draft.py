@@ -16,7 +16,7 @@ from nefia.base.errors import Conflict
 from nefia.base.feature_levels import (
     SAFE_DEFAULTS_LEVEL,
 )
-from nefia.base.text import format_size
+from nefia.base.text import format_size, listed
 from nefia.config.data_places import Place, places_of
 from nefia.config.loader import load
 from nefia.config.push import bundle
@@ -82,6 +82,8 @@ def draft(
             hint="they were edited meanwhile, or --config names another file; run it again",
         )
     plan = PushPlan.of(running, Bundle.decode(data))
+    if not source.force:
+        _require_data_kept(running, before, plan)
     changes = describe(before, plan) if before else None
     return Draft(data, bool(plan.file_sets), _levels(plan), changes, places)
 
@@ -91,6 +93,41 @@ def _levels(plan: PushPlan) -> dict[str, int]:
     used = {(section.get("kind"), key) for section in sections for key in section}
     used.discard((compose.KIND, "accept_local_data"))  # A project has always had this key.
     return {key: level for key, level in KEY_LEVELS.items() if any(key == it for _, it in used)}
+
+
+def _require_data_kept(running: Config, before: PushPlan | None, plan: PushPlan) -> None:
+    """Raise Conflict if a service stays, but no longer declares a place of its data.
+
+    Suppose that the data has moved to a share, and that the operator rolls back weeks later. The
+    old directory still has its token, so the service would start on it. A rollback to a version
+    without the key would even let it start on any node.
+    """
+    now = _data_by_service(plan)
+    loaded = {
+        each.name: {*map(os.path.normpath, (*each.declared.data, *each.declared.shared_data))}
+        for each in running.services
+    }
+    for earlier in (loaded, _data_by_service(before) if before else {}):
+        for name, places in earlier.items():
+            if dropped := sorted(places - now.get(name, places)):
+                raise Conflict(
+                    f"{name} would no longer have {listed(dropped)} as data or shared_data, so it "
+                    "could start without that data",
+                    hint="to undo only its code, edit its files and push them. If the data has "
+                    "moved or may be lost, add --force",
+                )
+
+
+def _data_by_service(plan: PushPlan) -> dict[str, set[str]]:
+    return {
+        str(section.get("name")): {
+            os.path.normpath(str(place))
+            for key in ("data", "shared_data")
+            for place in section.get(key) or ()
+        }
+        for section in plan.services()
+        if isinstance(section, dict)
+    }
 
 
 def not_portable(config: Config) -> list[Path]:

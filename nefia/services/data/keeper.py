@@ -63,25 +63,26 @@ class DataKeeper(DataSource):
         """Return the directories of each service. Raises NefiaError."""
         return {name: await self._places_of(name) for name in self._services}
 
-    async def _places_of(self, name: str) -> list[Place]:
+    async def _places_of(self, name: str, *, afresh: bool = False) -> list[Place]:
+        """A project's files may name another volume by now, so a start has to ask `afresh`."""
         places = self._places  # A reload replaces it.
-        if name in self._services and name not in places:
+        if name in self._services and (afresh or name not in places):
             places[name] = await self.disk.places_of(self._services[name])
         return places.get(name, [])
 
     # The start.
 
     async def examine(self, name: str) -> str:
-        if fault := await self._fault(name):
+        if fault := await self._fault(name, afresh=True):
             self._refusals[name] = fault
         return str(fault or "")
 
     def obstacle(self, name: str) -> str:
         return str(self._refusals.get(name, ""))
 
-    async def _fault(self, name: str) -> DataFault | None:
+    async def _fault(self, name: str, *, afresh: bool) -> DataFault | None:
         try:
-            places = await self._places_of(name)
+            places = await self._places_of(name, afresh=afresh)
         except NefiaError as error:
             return DataMissing(name, self._node.node_id, "its volumes", error.message)
         for place in places:
@@ -151,7 +152,7 @@ class DataKeeper(DataSource):
 
         A standby cannot see what an earlier service mounts. There, only a refused start counts.
         """
-        fault = await self._fault(name)
+        fault = await self._fault(name, afresh=name in self._refusals)
         if fault != self._refusals.get(name):
             self._refusals.pop(name, None)
         if may_be_mounted and name not in self._refusals:

@@ -36,6 +36,25 @@ async def test_each_directory_needs_a_record_of_its_kind_and_all_one_holder(mach
     await machines.check("n1")
 
 
+async def test_a_service_gives_up_its_data_only_by_force(machines):
+    await machines.form("n1", "n2")
+    await machines.until(lambda: machines.starts)
+    await machines.up["n1"].node.replica.change(DataRecord("token", "n1").stored_for("/var/lib/a"))
+    for keys in ("data: []", "data: [/var/lib/a/]"):
+        machines.edit("n1", "first")
+        add_service(machines, keys)
+        await machines.push("n1")
+    with pytest.raises(Conflict, match="no longer have /var/lib/a"):
+        await machines.check("n1", rollback_of="1")
+    await machines.check("n1", rollback_of="1", force=True)
+
+    machines.edit("n1", "first")
+    await machines.check("n1")  # The service goes with its data.
+    add_service(machines, "accept_local_data: [/var/lib/a]")
+    with pytest.raises(Conflict, match="no longer have /var/lib/a"):
+        await machines.check("n1")
+
+
 async def test_older_members_are_not_pushed_the_keys(machines):
     machines.settings = evolve(machines.settings, features=10)
     await machines.form("n1", "n2")
