@@ -174,7 +174,8 @@ def push_of(setup: Setup, config: Config, *, force: bool = False) -> SignedPush:
     "--force",
     is_flag=True,
     help="Go on although files that may be data stay as they are, deleted peers come back, "
-    "or a service gives up a place of its data. With --yes, also accept a version that is not verified.",
+    "or a service gives up a place of its data. With --yes, also accept a version that is "
+    "not verified.",
 )
 @pass_setup
 def rollback(setup: Setup, version: str | None, yes: bool, dry_run: bool, force: bool) -> None:

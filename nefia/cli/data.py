@@ -72,8 +72,11 @@ def accept(setup: Setup, paths: Sequence[str], *, shared: bool, accept_loss: boo
     except NefiaError as error:
         for each in new if error.changed is False else ():
             with suppress(OSError):
-                directories.remove_token_file(each.path, token)
+                directories.unmark(each, token)
         raise
+    for each in new:
+        with suppress(OSError):  # A share may have no attributes.
+            directories.remove_older_attributes(each.path, token)
     for each in places:
         what = "is a share" if each.is_shared else f"is on {node_id}"
         line(f"{each.path} {what}{'' if each in new else ', as before'}.")

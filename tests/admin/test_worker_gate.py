@@ -17,6 +17,7 @@ REFUSED_MODULES = {
     "certificates",
     "cluster",
     "conditions",
+    "data",
     "hub",
     "pushes",
     "service_logs",

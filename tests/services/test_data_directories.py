@@ -65,6 +65,33 @@ def test_a_link_in_a_share_is_not_followed(shop, tmp_path):
     assert not (tmp_path / "other").exists()
 
 
+def test_a_new_token_replaces_the_old_one_only_when_asked(shop):
+    place = Place(str(shop), is_shared=False)
+    refused = "a" * 32
+    accepted = "b" * 32
+    for token in (TOKEN, refused, accepted):
+        directories.mark(place, token)
+    directories.unmark(place, refused)
+    assert directories.has_mark(place, TOKEN)
+    assert not directories.has_mark(place, refused)
+    directories.remove_older_attributes(place.path, accepted)
+    assert not directories.has_mark(place, TOKEN)
+    assert directories.has_mark(place, accepted)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_only_a_link_of_root_may_lead_to_the_directory(shop, is_shared):
+    place = Place(str(shop / "current"), is_shared)
+    os.lchown(place.path, 65534, 65534)
+    with pytest.raises(OSError, match="another user's link"):
+        directories.mark(place, TOKEN)
+    assert not directories.has_mark(place, TOKEN)
+    os.lchown(place.path, 0, 0)
+    directories.mark(place, TOKEN)
+    assert directories.has_mark(place, TOKEN)
+
+
 def test_a_copy_has_the_same_digest_without_sockets_and_times(shop, monkeypatch):
     copy = copy_of(shop)
     os.utime(copy / "db", (0, 0))

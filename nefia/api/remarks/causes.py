@@ -98,9 +98,9 @@ class IsDrained(Cause, tag="drained"):
 class FailedCheck(Struct):
     check: str
     """`guard`, `hold`, `nftables`, `files`, `units`, `docker`, `link`, `uplink`, `port`,
-    `can_run`, `role` or `apply`."""
+    `can_run`, `role`, `data` or `apply`."""
     service: Public[str] = ""
-    """The service of a `link`, an `uplink`, a `port`, a `can_run` or a `role`."""
+    """The service of a `link`, an `uplink`, a `port`, a `can_run`, a `role` or `data`."""
 
 
 class ChecksFail(Cause, tag="checks_fail"):

@@ -19,6 +19,7 @@ import stat
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
+from pathlib import Path
 from typing import TypeVar
 
 from nefia.base import linux
@@ -31,9 +32,12 @@ _TOKEN_FILE = re.compile(r"\.nefia-[0-9a-f]{32}")
 _BLOCK_BYTES = 1024 * 1024
 
 
-def _attribute(path: str) -> str:
-    """Two declared paths may lead to one directory, and neither may replace the other's token."""
-    return "user.nefia." + hashlib.sha256(os.fsencode(path)).hexdigest()[:16]
+def _attribute(path: str, token: str) -> str:
+    """The token is in the name, so that an `accept` that is refused has replaced none.
+
+    So is the path, since two declared paths may lead to one directory.
+    """
+    return f"user.nefia.{hashlib.sha256(os.fsencode(path)).hexdigest()[:16]}.{token}"
 
 
 def token_file(token: str) -> str:
@@ -50,13 +54,18 @@ def _opened(path: str, flags: int, directory: int | None = None) -> Iterator[int
 
 
 def _in_share(path: str, act: Callable[[int], T]) -> T:
-    """Call `act` with the share's descriptor. NFS usually refuses root, but admits the owner."""
+    """Call `act` with the share's descriptor."""
     with _opened(path, os.O_PATH | os.O_DIRECTORY) as directory:
-        try:
+        return _as_root_or_owner(directory, act)
+
+
+def _as_root_or_owner(directory: int, act: Callable[[int], T]) -> T:
+    """NFS usually refuses root, but admits the directory's owner."""
+    try:
+        return act(directory)
+    except PermissionError:
+        with linux.files_accessed_as(os.fstat(directory).st_uid):
             return act(directory)
-        except PermissionError:
-            with linux.files_accessed_as(os.fstat(directory).st_uid):
-                return act(directory)
 
 
 def mark(place: Place, token: str) -> None:
@@ -66,25 +75,49 @@ def mark(place: Place, token: str) -> None:
         with _opened(token_file(token), os.O_WRONLY | os.O_CREAT | os.O_EXCL, directory) as file:
             linux.syncfs(file)
 
+    flags = os.O_PATH if place.is_shared else os.O_RDONLY
+    with _opened(place.path, flags | os.O_DIRECTORY) as directory:
+        _require_own_links(place.path, directory)
+        if place.is_shared:
+            _as_root_or_owner(directory, create)
+        else:
+            os.setxattr(directory, _attribute(place.path, token), b"1")
+            linux.syncfs(directory)
+
+
+def _require_own_links(path: str, directory: int) -> None:
+    """Raise OSError if another user's link has led from `path` to the open directory."""
+    resolved = Path("/")
+    for name in Path(path).parts[1:]:
+        resolved /= name
+        found = resolved.lstat()
+        if stat.S_ISLNK(found.st_mode) and found.st_uid in (0, os.geteuid()):
+            resolved = resolved.resolve()
+    if Path(f"/proc/self/fd/{directory}").readlink() != resolved:
+        raise OSError(errno.ELOOP, "another user's link leads to it, so name its real path")
+
+
+def unmark(place: Place, token: str) -> None:
     if place.is_shared:
-        _in_share(place.path, create)
-        return
-    with _opened(place.path, os.O_RDONLY | os.O_DIRECTORY) as directory:
-        os.setxattr(directory, _attribute(place.path), token.encode())
-        linux.syncfs(directory)
+        _in_share(place.path, lambda directory: os.unlink(token_file(token), dir_fd=directory))
+    else:
+        os.removexattr(place.path, _attribute(place.path, token))
 
 
-def remove_token_file(path: str, token: str) -> None:
-    with suppress(FileNotFoundError):
-        _in_share(path, lambda directory: os.unlink(token_file(token), dir_fd=directory))
+def remove_older_attributes(path: str, token: str) -> None:
+    """A directory has room for only a few, and each move back to this node adds one."""
+    for name in os.listxattr(path):
+        if name.startswith(_attribute(path, "")) and name != _attribute(path, token):
+            os.removexattr(path, name)
 
 
 def has_mark(place: Place, token: str) -> bool:
     try:
         if place.is_shared:
             _in_share(place.path, lambda directory: os.lstat(token_file(token), dir_fd=directory))
-            return True
-        return os.getxattr(place.path, _attribute(place.path)) == token.encode()
+        else:
+            os.getxattr(place.path, _attribute(place.path, token))
+        return True
     except OSError as error:
         if error.errno in (errno.ENOENT, errno.ENOTDIR, errno.ENODATA, errno.ENOTSUP):
             return False
