@@ -29,7 +29,8 @@ _PLAIN = re.compile(
 def socket_for_client(*, state_dir: str | None = None, config: str | None = None) -> Path:
     """Return the socket of `--state-dir` or `--config`, or else `$NEFIA_SOCKET` or the default.
 
-    A service that cannot use its daemon's admin socket gets the workers' socket, if there is one.
+    A service that means no other daemon gets its own daemon's admin socket, or the workers' socket
+    if it cannot use that.
     Raises what `state_dir_for_client` does.
     """
     if not (state_dir or config) and (named := os.environ.get(SOCKET_VARIABLE)):
@@ -40,12 +41,15 @@ def socket_for_client(*, state_dir: str | None = None, config: str | None = None
     admin = directory / SOCKET_NAME
     workers = os.environ.get(OWN_WORKER_SOCKET)
     own = os.environ.get(OWN_SOCKET)  # A container has none.
-    if not workers or state_dir or config or (own and not is_denied(own)):
+    if state_dir or config:
         return admin
     is_named = os.environ.get(STATE_DIR) or os.environ.get("NEFIA_CONFIG")
     is_in_use = os.path.isdir(directory) and not is_denied(str(admin))
-    means_another_daemon = str(admin) != own and (is_named or is_in_use)
-    return admin if means_another_daemon else Path(workers)
+    if str(admin) != own and (is_named or is_in_use):
+        return admin
+    if workers and (not own or is_denied(own)):
+        return Path(workers)
+    return Path(own) if own else admin
 
 
 def is_denied(socket: str) -> bool:

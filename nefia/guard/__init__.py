@@ -26,8 +26,8 @@ from __future__ import annotations
 NODE_ID, CLUSTER_ID, ROLE = "NEFIA_NODE_ID", "NEFIA_CLUSTER_ID", "NEFIA_ROLE"
 TERM, REASON = "NEFIA_TERM", "NEFIA_REASON"
 OWN_SOCKET = "NEFIA_OWN_SOCKET"
-"""The admin socket of the daemon that has started the service. Only `kv` goes by it, since a
-service's other commands may be meant for another daemon on the machine."""
+"""The admin socket of the daemon that has started the service. `kv` always goes by it. A
+service's other commands do only if the machine has no other daemon that they may be meant for."""
 OWN_WORKER_SOCKET = "NEFIA_OWN_WORKER_SOCKET"
 """The same for the workers' socket, if there is one. A client that may not use the admin socket
 turns to it."""

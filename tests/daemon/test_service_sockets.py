@@ -144,6 +144,7 @@ def test_a_user_is_told_the_state_dir_that_the_private_file_hides(
     [
         ({"OWN_SOCKET": "/own/admin.sock", "STATE_DIR": "/own"}, True, "/w/workers.sock"),
         ({"OWN_SOCKET": "/own/admin.sock"}, True, "/w/workers.sock"),
+        ({"OWN_SOCKET": "/own/admin.sock"}, False, "/own/admin.sock"),
         ({"OWN_SOCKET": "/own/admin.sock", "STATE_DIR": "/own"}, False, "/own/admin.sock"),
         ({"OWN_SOCKET": "/own/admin.sock", "STATE_DIR": "/other"}, True, "/other/admin.sock"),
         ({"OWN_SOCKET": "/own/admin.sock", "SOCKET": "/s/service.sock"}, True, "/s/service.sock"),
