@@ -117,6 +117,11 @@ def test_the_upgrade_carries_a_project_over_with_its_faults(
     assert carried_over.read(config) == {"shop": ["digest"]}
 
 
+def test_also_if_compose_fails_at_that_moment(compose):
+    service = evolve(compose.service, origin=Origin.CARRIED_OVER)
+    assert [each.code() for each in missing_keys([service])] == ["project_not_read"]
+
+
 def _unanswered(*_):
     raise engine.DockerFailed("it has not started yet")
 

@@ -14,7 +14,7 @@ from nefia.base.errors import ServiceFailed
 from nefia.config.compose import checks, engine
 from nefia.config.compose.command import ProjectInvalid
 from nefia.config.compose.engine import DockerFailed
-from nefia.config.compose.project import Part, Project
+from nefia.config.compose.project import Part, Project, Volume
 from nefia.config.schema.compose import ComposeConfig
 from nefia.config.schema.services import CommandConfig
 from nefia.guard.kinds.systemd import GatedSlice
@@ -301,3 +301,12 @@ async def test_a_reload_restarts_a_project_whose_env_file_has_changed(machine, t
 
     (tmp_path / "web.env").write_text("PASSWORD=new")
     assert not await machine.service.refresh()
+
+
+async def test_a_start_mounts_no_other_volume_than_the_one_that_was_verified(machine, monkeypatch):
+    verified = evolve(PROJECT, volumes={"rows": Volume("rows-node")})
+    monkeypatch.setattr(compose_service, "recent_project", lambda service: verified)
+    machine.service.config = evolve(SHOP, data=("rows",))
+    machine.project = evolve(PROJECT, volumes={"rows": Volume("rows-node-1")})
+    assert "use no NEFIA_ variable" in await machine.why_start_fails()
+    assert machine.starts == []

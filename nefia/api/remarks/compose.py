@@ -103,5 +103,16 @@ class ReadOnlyVolumeUndeclared(KeyMissing, tag="read_only_volume_undeclared"):
     service: Public[str]
     volume: Public[str]
 
-    says = "{service} reads the local volume {volume}, which would be old or empty after a failover"
+    says = "{service} reads the local volume {volume}, which a failover would leave behind"
     advice = "use a bind mount from files:, or name it under data: or accept_local_data:"
+
+
+class ProjectNotRead(KeyMissing, tag="project_not_read"):
+    """Compose cannot read a project that ran before 0.10.0, so its keys are unknown."""
+
+    headline = "the project of {service} cannot be read"
+    remedy = "Run `nefia config check` on that node, which names the cause."
+    service: Public[str]
+
+    says = "the project of {service} cannot be read on this node"
+    advice = "run nefia config check, which names the cause"

@@ -16,7 +16,7 @@ from contextlib import suppress
 import msgspec
 from attrs import evolve, frozen
 
-from nefia.api.remarks.compose import ReadOnlyVolumeUndeclared
+from nefia.api.remarks.compose import ProjectNotRead, ReadOnlyVolumeUndeclared
 from nefia.api.remarks.remark import KeyMissing
 from nefia.base.text import format_size, listed
 from nefia.config.compose import engine, health, keys, local_data
@@ -81,6 +81,8 @@ def faults(service: ComposeConfig) -> Iterator[KeyMissing]:
     try:
         project = recent_project(service)
     except ProjectInvalid:
+        # The upgrade records its services only once, and Compose may just be slow at that moment.
+        yield ProjectNotRead(service.name)
         return
     yield from keys.unsupported(service, project)
     yield from keys.unfenced(service, project)

@@ -78,7 +78,7 @@ def _check(request: Request, changes: Sequence[Change]) -> None:
 def main() -> int:
     request = msgspec.json.decode(os.environ[REQUEST], type=Request)
     obstacles = list(obstacles_of(request.service, is_fresh=False))
-    if request.old_faults is not None:
+    if request.old_faults is not None and not obstacles:
         obstacles += [
             it for it in map(str, faults(request.service)) if it not in request.old_faults
         ]

@@ -19,7 +19,7 @@ from nefia.config.compose import checks, engine
 from nefia.config.compose.command import ProjectInvalid
 from nefia.config.compose.engine import DockerFailed
 from nefia.config.compose.named_files import with_named_files
-from nefia.config.compose.project import Project, read_project
+from nefia.config.compose.project import Project, read_project, recent_project
 from nefia.config.files import reading
 from nefia.config.schema.compose import DOCKER, ComposeConfig
 from nefia.guard.commands import find_account
@@ -184,10 +184,22 @@ def _runnable_project(service: ComposeConfig, start: Mapping[str, str]) -> Proje
     """Read the project, and make sure that it can run here. Blocks. Raises ServiceFailed."""
     try:
         project = read_project(service, start)
+        _require_verified_volumes(service, project)
     except ProjectInvalid as error:
         raise ServiceFailed(str(error)) from None
     _require_none(checks.judge(service, project))
     return project
+
+
+def _require_verified_volumes(service: ComposeConfig, project: Project) -> None:
+    """The data was verified before the start's own variables were known. Raises ProjectInvalid."""
+    for name in (*service.declared.data, *service.declared.shared_data):
+        volume = project.volumes.get(name)
+        if volume and volume != recent_project(service).volumes.get(name):
+            raise ProjectInvalid(
+                f"the volume {name} is another at each start, so its data cannot be verified; use "
+                "no NEFIA_ variable in it or in the project's name"
+            )
 
 
 def _require_none(obstacles: checks.Obstacles) -> None:
