@@ -179,13 +179,16 @@ class HeldTasks:
 
     def return_waiting(self, now: float) -> None:
         while self._waiting:
-            held = self._waiting.popleft()
-            self._set_outcome(held, Outcome.returned(held.task), now)
-            held.extend_at = math.inf
+            self._return_last(now)
 
     def _return_if_due(self, now: float) -> None:
-        if self._waiting and now >= self._waiting[0].due:
-            self.return_waiting(now)
+        while self._waiting and now >= self._waiting[-1].due:
+            self._return_last(now)
+
+    def _return_last(self, now: float) -> None:
+        held = self._waiting.pop()
+        self._set_outcome(held, Outcome.returned(held.task), now)
+        held.extend_at = math.inf
 
     def _time_out(self, held: Held, now: float) -> None:
         if held.phase is Phase.RUNNING and self._time_limit:

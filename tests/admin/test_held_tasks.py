@@ -66,6 +66,13 @@ def test_a_task_that_has_waited_for_long_is_returned_instead_of_begun():
     assert sent(tasks, 5) == [("1", "done"), ("2", "returned")]
 
 
+def test_tasks_are_returned_while_the_first_waits_for_the_confirmation_of_its_lease():
+    tasks = holding(2)
+    assert sent(tasks, 0.05) == [("2", "returned")]
+    assert tasks.next_due > 0.05, "the thread would spin"
+    assert tasks.begin(1).task.id == "1"
+
+
 def test_a_lease_is_kept_until_its_task_is_reported():
     tasks = holding(1)
     run(tasks, 0, 9)
