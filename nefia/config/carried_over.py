@@ -38,11 +38,13 @@ Record: TypeAlias = dict[str, list[str]] | None
 those of an earlier release, and that no daemon has recorded them yet."""
 
 
-def origin_of(name: str, digest: str, record: Record) -> Origin:
-    """Return whether the service with this name and these settings ran before the upgrade."""
-    if record is None or digest in record.get(name, ()):
+def origin_of(written: Mapping[str, object], record: Record) -> Origin:
+    """Return whether the service with these settings ran before the upgrade."""
+    name = str(written.get("name"))
+    if record is None or digest_of(written) in record.get(name, ()):
         return Origin.CARRIED_OVER
-    return Origin.CHANGED if name in record else Origin.NEW
+    is_renamed = any(digest_of({**written, "name": old}) in record[old] for old in record)
+    return Origin.CHANGED if name in record or is_renamed else Origin.NEW
 
 
 def digest_of(written: Mapping[str, object]) -> str:

@@ -57,6 +57,13 @@ def undeclared_data(command: CommandConfig) -> Iterator[DataNotDeclared]:
         yield DataNotDeclared(command.name)
 
 
+def compared_confinement(command: CommandConfig) -> dict[str, object]:
+    """A node that was added without `join` takes an old command for new. That must be drift."""
+    if not _is_undeclared(command):
+        return {}
+    return {"lacks a data key, and ran before the upgrade": command.origin is not Origin.NEW}
+
+
 def check_changed_commands(config: Config) -> Iterator[Finding]:
     for number, command in services_of_kind(config, CommandConfig):
         if _is_undeclared(command) and command.origin is Origin.CHANGED:

@@ -16,7 +16,7 @@ from attrs import field, frozen
 
 from nefia.api.remarks.remark import KeyMissing
 from nefia.config import units
-from nefia.config.confinement import check_changed_commands, undeclared_data
+from nefia.config.confinement import check_changed_commands, compared_confinement, undeclared_data
 from nefia.config.queue_worker import undeclared_workers
 from nefia.config.schema.compose import ComposeConfig
 from nefia.config.schema.portal import PortalConfig
@@ -104,6 +104,7 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
                 checks=(services.check_commands, check_starts, check_changed_commands),
                 advice=services.advice_on_homes,
                 missing_keys=lambda: [*unfenced_starts(service), *undeclared_data(service)],
+                compared_as=compared_confinement(service),
                 code_files=partial(services.code_files, service),
             )
         case HookConfig():

@@ -127,9 +127,8 @@ def _with_origins(config: Config, values: Values) -> Config:
     services = []
     for service, written in zip(config.services, values.get("services", ()), strict=True):
         alike = {key: value for key, value in written.items() if key not in service.per_node}
-        digest = carried_over.digest_of(alike)
-        origin = carried_over.origin_of(service.name, digest, record)
-        services.append(evolve(service, origin=origin, digest=digest))
+        origin = carried_over.origin_of(alike, record)
+        services.append(evolve(service, origin=origin, digest=carried_over.digest_of(alike)))
     return with_development_mark(evolve(config, services=tuple(services)))
 
 

@@ -11,6 +11,7 @@ from nefia.config import carried_over, load
 from nefia.config.confinement import is_confined
 from nefia.config.kinds import advice, missing_keys
 from nefia.linux import landlock
+from nefia.node.settings import config_digests
 from nefia.services import machine_faults
 from tests.cli.fake_daemon import run
 from tests.config.old_node import CLOCK, DECLARED
@@ -44,7 +45,21 @@ def test_an_old_command_is_confined_once_it_has_a_key_and_until_a_rollback(upgra
     assert verdict(upgraded.load(CLOCK)) == (False, ["data_not_declared"])
     assert verdict(upgraded.load(DECLARED)) == (True, [])
     assert verdict(upgraded.load(CLOCK)) == (False, ["data_not_declared"])
-    assert verdict(upgraded.load(CLOCK | {"name": "new"})) == (True, [])
+    assert verdict(upgraded.load(CLOCK | {"name": "new", "run": ["true"]})) == (True, [])
+
+
+def test_a_renamed_old_command_needs_a_key(upgraded):
+    with pytest.raises(InvalidConfiguration, match="must say where its data is"):
+        upgraded.load(CLOCK | {"name": "new"})
+
+
+def test_a_node_that_takes_an_old_command_for_new_has_drift(upgraded):
+    config = upgraded.load(CLOCK)
+    as_old = config_digests(config)
+    carried_over.write(config.state_dir, {})
+    as_new = config_digests(upgraded.load(CLOCK))
+    assert as_new.keys() == as_old.keys()
+    assert as_new != as_old
 
 
 def test_a_change_of_an_old_commands_settings_needs_a_key(upgraded):
@@ -70,7 +85,10 @@ def test_without_landlock_a_new_command_needs_a_key(upgraded, monkeypatch):
     monkeypatch.setattr(landlock, "why_unavailable", lambda: "its kernel lacks Landlock")
     assert verdict(upgraded.load(CLOCK)) == (False, ["data_not_declared"])
     assert verdict(upgraded.load(DECLARED | {"name": "new"})) == (False, [])
-    assert verdict(upgraded.load(CLOCK | {"name": "new"})) == (False, ["cannot_confine"])
+    assert verdict(upgraded.load(CLOCK | {"name": "new", "run": ["true"]})) == (
+        False,
+        ["cannot_confine"],
+    )
 
     checked = run("--state-dir", str(upgraded.state_dir), "config", "check", str(upgraded.path))
     assert checked.exit_code == 2

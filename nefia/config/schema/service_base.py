@@ -97,7 +97,7 @@ class Origin(Enum):
     CARRIED_OVER = auto()
     """It did, with the same settings."""
     CHANGED = auto()
-    """A service of its name did, with other settings."""
+    """It did, with other settings or under another name."""
 
 
 class Declared(NamedTuple):
