@@ -271,6 +271,9 @@ DEBIAN = (
         sample="the_example or burst or rq_shell",
     ),
     trial(
+        "django-trixie", "programs/test_django.py --debian trixie", (*CONTAINERS, debian("curl"))
+    ),
+    trial(
         "data",
         "data",
         (*CONTAINERS, debian("rsync"), *MICROMAMBA),
