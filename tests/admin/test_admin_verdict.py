@@ -8,7 +8,7 @@ from nefia.admin.why import degradations
 from nefia.api.conditions import Condition
 from nefia.api.remarks import Coded
 from nefia.api.remarks.answers import NetworkSilent
-from nefia.api.remarks.faults import MemberUnreachable, ServiceDown
+from nefia.api.remarks.faults import MemberUnreachable, ServiceDown, ServiceMissing
 from nefia.api.remarks.fencing import FencingFailed
 from nefia.api.remarks.gateways import GatewayBlocked, GatewayWithoutNat
 from nefia.api.remarks.node import DisksStalled, MemberNotFenced
@@ -159,6 +159,20 @@ def test_what_this_node_sees_too_is_listed_once_with_its_beginning():
 )
 def test_a_recorded_condition_that_is_over_is_left_out(over):
     assert verdict_of(FOLLOWER, [RUNNING], [over]).conditions == []
+
+
+@pytest.mark.parametrize("kind", [ServiceDown, ServiceMissing])
+def test_a_recorded_outage_ends_when_an_operator_stops_that_service(kind):
+    outage = recorded(example(kind, "vpn"))
+
+    def verdict(*services):
+        return verdict_of(FOLLOWER, list(services), [outage])
+
+    stopped = failed(state="stopped", error=None, failures=0, since_ms=0, wanted=False)
+    assert verdict(stopped).conditions == []
+    assert verdict(stopped).is_ok
+    assert not verdict(replace(stopped, wanted=True)).is_ok
+    assert not verdict(replace(stopped, name="another")).is_ok
 
 
 def test_a_removed_node_knows_nothing_of_the_cluster():

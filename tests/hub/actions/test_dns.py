@@ -10,14 +10,14 @@ from msgspec.structs import replace
 
 from nefia.base.errors import Conflict, InvalidArgument
 from nefia.hub.actions import dns, lifetimes
-from nefia.hub.dns.closed_groups import ClosedGroups
+from nefia.hub.dns.closed_groups import LOOK_SECONDS, ClosedGroups
 from nefia.hub.dns.memory import DnsMemory
 from nefia.hub.dns.resolvers import Readiness
 from nefia.hub.peers.peer_directory import FilePeers, PeerDirectory
 from nefia.state.codec import RECORDS
 from nefia.state.commands import RecordFiles, SetTunnelDns
 from nefia.state.differences import is_restored, restored
-from nefia.state.records import TunnelDns
+from nefia.state.records import IssuedFile, TunnelDns
 from tests.hub.actions.dns_stubs import OLD
 from tests.hub.actions.dns_stubs import without_dnsmasq as without_dnsmasq
 from tests.hub.actions.office import Office, new_key, refused
@@ -161,6 +161,27 @@ async def test_only_a_file_that_names_the_hub_in_vain_is_an_outage(office):
     assert await closed_groups(office) == [("warning", "staff"), ("notice", "quarantine")]
     await office.tunnel("disable", name="after")
     assert await closed_groups(office) == [("notice", "quarantine")]
+
+
+async def test_the_warning_ends_when_only_the_devices_file_changes(office, nursery):
+    await office.tunnel("access_allow", group="staff", to=[OLD], default="none")
+    await office.tunnel("dns_on", upstreams=[OLD])
+    await add(office, "laptop", group="staff")
+    node = office.cluster.up[office.cluster.leader].node
+    tunnel = office.tunnels_of(node)["wg0"]
+    tunnel.in_force = await tunnel.file(), None
+    watch = ClosedGroups(node, tunnel, DnsMemory(node.replica, "wg0"))
+    nursery.start_soon(watch.run)
+    await trio.sleep(2 * LOOK_SECONDS)
+    assert [each.group for each in watch.remarks] == ["staff"]
+    registry = tunnel.store.registry()
+
+    issued = node.machine.tunnels.of(IssuedFile).records.values()
+    await node.replica.change(RecordFiles(tuple(replace(it, name_servers=(OLD,)) for it in issued)))
+    await trio.sleep(2 * LOOK_SECONDS)
+
+    assert tunnel.store.registry() == registry
+    assert watch.remarks == []
 
 
 async def test_a_group_that_was_closed_before_the_upgrade_is_excused_until_it_opens(office):

@@ -117,6 +117,28 @@ async def test_the_options_work_after_the_device_was_given_away_without_them(off
     assert dropped["peer"]["group"] == "(lost)"
 
 
+@pytest.mark.parametrize(
+    ("who", "is_disabled", "former"),
+    [("Gina Roe", False, None), ("Gina Roe", True, "laptop"), ("Tom", False, "laptop")],
+    ids=["its owner", "its owner, while it is disabled", "somebody else"],
+)
+async def test_a_guest_is_no_former_user_if_their_working_device_goes_to_its_owner(
+    office, who, is_disabled, former
+):
+    await (await office.invite("laptop", owner="Gina Roe")).use(key := new_key())
+    if is_disabled:
+        await office.tunnel("disable", name="laptop")
+
+    rows = [{"device": "laptop", "person": who}]
+    preview = await office.ask("person_assign_many", service="wg0", assignments=rows, dry_run=True)
+
+    [result] = preview["results"]
+    assert result["handover"]["former_person"] == former
+    if former is None:
+        await office.ask("person_assign_many", service="wg0", assignments=rows)
+        assert key in access(office)
+
+
 async def test_a_retry_ends_no_second_key(office):
     await with_laptop(office)
     first = await give(office, "Ivy", end_key=True, request_id="once")

@@ -6,6 +6,8 @@ import pytest
 from attrs import evolve
 
 from nefia.base.errors import Conflict, InvalidArgument, NotFound, Permission
+from nefia.hub.access.published_names import namesakes
+from nefia.state.records import AccessPolicy, NamedAddresses, NamedNetworks, TunnelDns
 from tests.hub.actions.dns_stubs import OLD, without_dnsmasq  # noqa: F401
 from tests.hub.actions.office import PORTAL, Office, new_key
 from tests.hub.actions.payroll_policy import POLICY
@@ -119,3 +121,16 @@ async def test_a_restore_that_leaves_nothing_to_follow_warns_and_blocks_no_chang
     assert "has no address" in about_names(allowed["effect"]["warnings"])[0]
     await office.tunnel("access_name", name="payroll", networks=["10.99.0.21"])
     assert await in_dns(office) == {NAME: ["10.99.0.21"]}
+
+
+@pytest.mark.parametrize("in_rules", ["payroll", "Payroll"])
+def test_a_namesake_is_compared_in_lower_case(in_rules):
+    policy = AccessPolicy(names=(NamedNetworks(in_rules, ("10.99.0.20/32",)),))
+
+    def differing(address: str) -> list[tuple[str, str]]:
+        servers = (NamedAddresses("payroll", (address,)),)
+        dns = TunnelDns("wg0", "10.77.0.1", "vpn.internal", (OLD,), servers=servers)
+        return [(each.name, each.dns_name) for each in namesakes(dns, policy)]
+
+    assert differing("10.99.0.21") == [(in_rules, NAME)]
+    assert differing("10.99.0.20") == []
