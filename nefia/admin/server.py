@@ -15,7 +15,8 @@ At the limit of connections, a new client takes the place of an idle one that ha
 If none is idle, as when all wait for a frozen leader, it may still ask about the cluster's status.
 
 A *claim* is a worker's request for queued tasks. If the worker leaves without reading the answer,
-the server reports the claim as *unread*, so that its tasks are given back (`actions.requeue`).
+or the outcome is unknown, the server reports the claim as *unread*, so that its tasks are given
+back (`actions.requeue`).
 
 A client's faults and broken connections are handled here. Any exception from the handler other than
 a `NefiaError` is a bug, and stops the daemon.
@@ -59,7 +60,14 @@ from nefia.api.action import Access
 from nefia.api.hub import portal
 from nefia.api.kv import KvConnect
 from nefia.base.caller import set_caller
-from nefia.base.errors import NefiaError, NotLeader, Overloaded, Permission, TooLarge
+from nefia.base.errors import (
+    NefiaError,
+    NotLeader,
+    OutcomeUnknown,
+    Overloaded,
+    Permission,
+    TooLarge,
+)
 from nefia.base.fairness import YieldBudget, acquire_at_once, turn
 from nefia.base.open_files import is_in_reserve
 from nefia.base.streams import peer_uid, receive, send_now
@@ -483,6 +491,8 @@ class _Connection:
                 self._start(partial(self._answer_read, rest))
             elif request.wait_ms:
                 self._start_waiting(reply, rest)
+            elif request.delivery:
+                self._start(partial(self._answer_claim, request, rest))
             else:
                 self._start(rest)
 
@@ -495,6 +505,16 @@ class _Connection:
         self._count(TASK_BYTES)
         self._clients.lines.charge(TASK_COST_BYTES)
         self._nursery.start_soon(counted)
+
+    async def _answer_claim(
+        self, claim: AdminRequest, answer: Callable[[], Awaitable[None]]
+    ) -> None:
+        """Perform a claim that does not wait. Its commit goes on even if the client leaves."""
+        try:
+            await answer()
+        except trio.Cancelled:
+            self._clients.unread(claim)
+            raise
 
     async def _answer_read(self, answer: Callable[[], Awaitable[None]]) -> None:
         """Perform a read, and keep its slot until the client has taken most of its answers."""
@@ -560,9 +580,12 @@ class _Connection:
         if not self._is_disconnected:
             self._count(-len(request.line))
             self._add_lines(encode_answer(request.seq, result), 1)
-        if not request.delivery or isinstance(result, NefiaError):
+        if not request.delivery:
             return
-        if self._is_disconnected:
+        if isinstance(result, NefiaError):
+            if isinstance(result, OutcomeUnknown):  # A worker that is stopping will not ask again.
+                self._clients.unread(request)
+        elif self._is_disconnected:
             self._clients.unread(request)
         else:
             self._newest_claim = request

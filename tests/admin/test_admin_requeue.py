@@ -18,6 +18,7 @@ from nefia.admin.actions.session import SessionLifetimes
 from nefia.admin.parser import parse_request
 from nefia.admin.protocol import AdminRequest, Reply
 from nefia.admin.server import _Clients, serve_admin, serve_connection
+from nefia.base.errors import NoLeader, OutcomeUnknown
 from nefia.base.fairness import YieldBudget
 from nefia.node import node as node_module
 from tests.admin.perfect_node import Node
@@ -148,6 +149,40 @@ async def test_an_answer_that_the_writer_holds_is_requeued_only_if_it_was_not_se
         await began.wait()
         if is_sent:
             assert json.loads(await client.receive_some())["result"] == TASK
+    assert shop.unread == unread
+
+
+EXCHANGE = (
+    b'{"action":"queue_exchange","worker":"w","limit":1,"slot":"s","slot_counter":1,'
+    b'"request_id":"r"}\n'
+)
+
+
+@pytest.mark.parametrize("claim", [CLAIM, EXCHANGE])
+@pytest.mark.parametrize(
+    ("error", "unread"), [(None, ["r"]), (OutcomeUnknown("lost"), ["r"]), (NoLeader("none"), [])]
+)
+async def test_a_claim_that_may_have_been_committed_is_requeued(
+    shop: ClaimServer, claim: bytes, error: Exception | None, unread: list[str]
+) -> None:
+    """A worker that is stopping waits neither for a slow commit nor for the next leader."""
+    began = trio.Event()
+
+    async def commit(reply: Reply) -> None:
+        if error:
+            reply(error)
+        began.set()
+        if not error:
+            await trio.sleep_forever()
+
+    def handle(_: AdminRequest, reply: Reply) -> Callable[[], Awaitable[None]]:
+        return partial(commit, reply)
+
+    client, stream = map(trio.SocketStream, trio.socket.socketpair())
+    async with trio.open_nursery() as nursery, client:
+        nursery.start_soon(serve_connection, stream, handle, None, _Clients(shop.note))
+        await client.send_all(claim)
+        await began.wait()
     assert shop.unread == unread
 
 

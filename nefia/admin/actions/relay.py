@@ -25,7 +25,6 @@ from nefia.admin.protocol import (
     BadLine,
     NotForwarded,
     Proposer,
-    Requeue,
     Result,
     encode_answers,
 )
@@ -33,7 +32,7 @@ from nefia.admin.server import CLAIMS, is_one_command
 from nefia.api.kv import KvDelete, KvPut
 from nefia.api.queue import QueuePush
 from nefia.base.caller import set_caller
-from nefia.base.errors import NefiaError, NotLeader, OutcomeUnknown, Permission
+from nefia.base.errors import NefiaError, NotLeader, Permission
 from nefia.net.call import Reply
 from nefia.node.replication.forwarding import (
     MAX_BATCH_ANSWER_BYTES,
@@ -87,7 +86,7 @@ def forward_all(
         request_ids.append(added.get("request_id", request.request_id))
         weight += 1 if request.action in _SMALL_ANSWERS else LARGE_LINES
         if weight >= MAX_BATCH_LINES or number == len(requests):
-            answer = partial(_answer, batch, reply, queue.requeue)
+            answer = partial(_answer, batch, reply)
             forwarder.forward_changes(Forwarded(user, lines), request_ids, client, answer)
             batch = []
             lines = []
@@ -98,13 +97,10 @@ def forward_all(
 def _answer(
     requests: Sequence[AdminRequest],
     reply: Callable[[Answers], None],
-    requeue: Requeue,
     results: Sequence[Raw | NefiaError],
 ) -> None:
     answers: list[tuple[AdminRequest, Result]] = []
     for request, result in zip(requests, results, strict=True):
-        if request.delivery and isinstance(result, OutcomeUnknown):
-            requeue(request)  # No worker has learnt of the tasks that it may have leased.
         answers.append(
             (request, NotForwarded.of(result) if isinstance(result, NotLeader) else result)
         )
