@@ -14,15 +14,15 @@ from msgspec.structs import replace
 
 from nefia.api.queue import PushedMany, QueuePushMany, TaskParams
 from nefia.api.values import MAX_REQUEST_ID_CHARACTERS, Json
-from nefia.base.errors import InvalidArgument, NefiaError, OutcomeUnknown
+from nefia.base.errors import InvalidArgument, NefiaError, OutcomeUnknown, TooLarge
 
 BATCH_TASKS = 1_000
 """The most that a daemon takes in one push."""
 BATCH_CHARACTERS = 75_000
 """The payloads and names of a batch, unless it has only one task. So much fits into a request
 even if each character is escaped in 12 bytes, or if each pair is an array."""
-BATCH_NUMBER_CHARACTERS = 8
-"""The room that a request id must leave for the number of a batch."""
+BATCH_NUMBER_CHARACTERS = 13
+"""The room that a request id must leave for the numbers of a batch and its part."""
 
 T = TypeVar("T")
 Send: TypeAlias = Callable[[QueuePushMany, str], PushedMany]
@@ -69,11 +69,28 @@ def push_all(send: Send, tasks: Sequence[TaskParams], request_id: str) -> list[s
     ids: list[str] = []
     for number, batch in enumerate(_batches(tasks)):
         try:
-            pushed = send(QueuePushMany(tuple(batch)), f"{request_id}/{number}")
+            for pushed in _push(send, batch, f"{request_id}/{number}"):
+                ids += [task.id for task in pushed.tasks]
         except NefiaError as error:
             raise _stopped(error, ids, request_id) from error
-        ids += [task.id for task in pushed.tasks]
     return ids
+
+
+def _push(
+    send: Send, batch: Sequence[TaskParams], batch_id: str, part: int = 1
+) -> Iterator[PushedMany]:
+    """Push a batch, or else its halves: its keys may name tasks that are too large together.
+
+    The state remembers that refusal too, so a repeated call makes the same halves.
+    """
+    try:
+        yield send(QueuePushMany(tuple(batch)), f"{batch_id}.{part}")
+    except TooLarge:
+        if len(batch) == 1:
+            raise
+        half = len(batch) // 2
+        yield from _push(send, batch[:half], batch_id, 2 * part)
+        yield from _push(send, batch[half:], batch_id, 2 * part + 1)
 
 
 def _batches(tasks: Sequence[TaskParams]) -> Iterator[list[TaskParams]]:

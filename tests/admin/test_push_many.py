@@ -76,6 +76,17 @@ def test_a_key_in_use_gives_the_id_of_its_task(tmp_path, small_batches):
     assert payloads_in(machine) == [b'"first"', b"1", b"3"]
 
 
+def test_keys_whose_tasks_are_too_large_for_one_batch(tmp_path, monkeypatch):
+    monkeypatch.setattr("nefia.state.queue.tasks.MAX_NAMED_BYTES", 25_000)
+    with queue_in(tmp_path) as (client, machine):
+        for key in "abcde":
+            client.push("x" * 10_000, key=key)
+        for _ in range(2):
+            ids = client.push_many(range(7), keys=[None, *"abcde", None], request_id="r")
+            assert ids == ["6", "1", "2", "3", "4", "5", "7"]
+    assert len(payloads_in(machine)) == 7
+
+
 def test_a_batch_whose_answer_was_lost_is_pushed_once(tmp_path, small_batches):
     with queue_in(tmp_path, lost={2}) as (client, machine):
         assert client.push_many(range(5)) == ["1", "2", "3", "4", "5"]
@@ -110,7 +121,7 @@ def test_a_call_that_failed_halfway_goes_on(tmp_path, small_batches, faults, kin
         ([1, 2, 3], {"keys": ["a"]}, "3 payloads, but 1 keys"),
         ([1, 2, 3], {"keys": ["a", "b", 3]}, r"keys\[2\] must be text"),
         ([1, 2, {3}], {}, r"payloads\[2\]: the value is not JSON"),
-        ([1, 2, 3], {"request_id": "r" * 121}, "at most 120 characters"),
+        ([1, 2, 3], {"request_id": "r" * 116}, "at most 115 characters"),
         ([1, 2, 3], {"queue": "_own"}, "must not begin with"),
     ],
 )
