@@ -117,7 +117,7 @@ class Courier:
         """Report the finished tasks, and wait a while for the next. A stop ends the wait."""
         # These are raised only while the worker is stopping.
         with suppress(Abandoned, *_RETRYABLE), abandoned_when(self._is_stopping):
-            if self._can_exchange and self._report_and_claim():
+            if self._report_and_claim():
                 return
             self._report_all(go_on=lambda: not self._is_stopping())
             self._wait_for_task()
@@ -149,7 +149,7 @@ class Courier:
         with self._lock:
             finished = self._tasks.reports(boot_time())
             limit = self._tasks.next_limit()
-        if not finished:
+        if not (finished and self._may_exchange(finished)):
             return False
         try:
             return self._exchange(finished, replace(self._wanted, limit=limit))
@@ -231,8 +231,12 @@ class Courier:
 
     # Both threads.
 
+    def _may_exchange(self, finished: Sequence[Held]) -> bool:
+        """An exchange takes a late result. `queue_ack` does not, so abandoned work runs again."""
+        return self._can_exchange and not any(held.may_have_given_up for held in finished)
+
     def _report(self, finished: Sequence[Held]) -> None:
-        if self._can_exchange and len(finished) > 1:
+        if len(finished) > 1 and self._may_exchange(finished):
             with suppress(*_BATCH_IS_REFUSED):
                 self._send_together(finished)
                 return
@@ -259,7 +263,7 @@ class Courier:
         self._settle(finished, self._client._retried(request))
 
     def _send_alone(self, held: Held) -> None:
-        if self._can_exchange:
+        if self._may_exchange([held]):
             with suppress(*_NO_EXCHANGE):
                 self._send_together([held])
                 return

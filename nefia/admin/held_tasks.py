@@ -59,11 +59,15 @@ class Lease:
     def __init__(self) -> None:
         self._until = 0.0
         self._time_limit_at = math.inf
+        self._was_seen_lost = False
 
     @property
     def held(self) -> bool:
         """False once another worker may have the task."""
-        return boot_time() < min(self._until, self._time_limit_at)
+        is_held = boot_time() < min(self._until, self._time_limit_at)
+        if not is_held:
+            self._was_seen_lost = True
+        return is_held
 
     def check(self) -> None:
         """Raise LeaseLost unless the lease is held."""
@@ -90,10 +94,17 @@ class Held:
     due: float
     phase: Phase = Phase.WAITING
     extend_at: float = math.inf
+    begin_by: float = 0.0
+    """After this time, the lease must be extended before the task may begin."""
     outcome: Outcome | None = None
     since: float = 0.0
     """When it has got this `outcome`."""
     is_shortened: bool = False
+
+    @property
+    def may_have_given_up(self) -> bool:
+        """True if the function has seen the lease as lost, and so may have left its work undone."""
+        return self.lease._was_seen_lost
 
     def is_extension_due(self, now: float) -> bool:
         """A task that still waits is either returned soon, or confirmed before it begins."""
@@ -150,6 +161,7 @@ class HeldTasks:
         for position, task in enumerate(tasks):
             held = Held(task, Lease(), due=now + RETURN_SECONDS if position else math.inf)
             self.extended(held, asked_at)
+            held.begin_by = held.extend_at  # An old claim has too little of its lease left.
             self._all[held] = None
             self._waiting.append(held)
 
@@ -256,12 +268,13 @@ class HeldTasks:
     def extended(self, held: Held, asked_at: float) -> None:
         """Note a lease that has begun no earlier than `asked_at`."""
         held.lease._until = asked_at + CERTAIN_SHARE * self._lease_seconds
+        held.begin_by = held.lease._until  # With slow commits, no extension would leave more.
         if asked_at < held.lease._time_limit_at:
             held.extend_at = asked_at + EXTEND_SHARE * self._lease_seconds
 
     def is_confirmed(self, held: Held, now: float) -> bool:
         """Tell whether enough of the lease is certain to begin the task."""
-        return now < held.extend_at
+        return now < held.begin_by
 
     def lost(self, held: Held) -> None:
         """Note that a lease is over. A task that has begun is still reported."""

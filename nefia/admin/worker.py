@@ -109,6 +109,8 @@ class Worker:
         pid = os.getpid()
         try:
             result = self._do(task, held.lease)
+            if os.getpid() != pid:  # It would run the parent's next tasks a second time.
+                raise SystemExit
         except AttemptFailed as failure:
             courier.finish(held, Outcome.failed(task, failure))
         except BaseException as error:

@@ -24,7 +24,7 @@ class QueueDaemon(FakeDaemon):
     """Time stands still, unless the test moves `driver`. A claim hardly waits."""
 
     def __init__(self, state_dir: Path) -> None:
-        actions = dict.fromkeys(("queue_exchange", "queue_extend"), self._perform)
+        actions = dict.fromkeys(("queue_exchange", "queue_extend", "queue_ack"), self._perform)
         super().__init__(state_dir, is_exact=True, **actions)
         self.driver = at_level()
         self.lock = threading.Lock()

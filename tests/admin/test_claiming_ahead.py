@@ -167,6 +167,24 @@ def test_a_result_without_room_is_cut_before_the_next_claim(daemon, work, monkey
     assert (seen, daemon.tasks()[0].result) == ([0, 1], b'"short"')
 
 
+@pytest.mark.parametrize(("looks", "state"), [(True, "pending"), (False, "done")])
+def test_work_that_gives_up_with_its_lease_is_not_done(daemon, tmp_path, monkeypatch, looks, state):
+    def do(task, lease):
+        worker.stop()
+        with daemon.lock:
+            daemon.driver.wait(31_000)
+            daemon.driver.do(AdvanceTime())
+        monkeypatch.setattr(held_tasks, "boot_time", lambda: courier.boot_time() + 31)
+        if looks and not lease.held:
+            return None
+        return "sent"
+
+    daemon.push([0])
+    worker = nefia.Worker(nefia.Client(tmp_path / "admin.sock"), "", do)
+    worker.run()
+    assert daemon.states() == [(state, 1)]
+
+
 class TestATaskThatKeepsPythonsLock:
     def outlast(self, daemon, work, meanwhile):
         def do(payload):

@@ -46,6 +46,15 @@ def test_one_slow_task_ends_the_claiming_ahead():
     assert tasks.next_limit() == 1
 
 
+def test_a_task_begins_even_if_each_commit_takes_half_of_its_lease():
+    tasks = holding(1)
+    held = tasks.next_waiting
+    assert not tasks.is_confirmed(held, 15)
+    tasks.extended(held, asked_at=15)
+    assert tasks.is_confirmed(held, 30)
+    assert not tasks.is_confirmed(held, 45), "that answer has come after the lease's end"
+
+
 def test_a_slow_task_holds_up_neither_a_result_nor_another_task():
     tasks = holding(4)
     run(tasks, 0, 0)

@@ -263,8 +263,9 @@ worker.run()
         outcome = self.ended(tmp_path, "signal.raise_signal(signal.SIGTERM)", before)
         assert outcome == (3, ["SystemExit(3)"], 0)
 
-    def test_a_forked_child_exits_without_a_report(self, tmp_path):
-        assert self.ended(tmp_path, "os.wait() if os.fork() else sys.exit()") == (0, [], 2)
+    @pytest.mark.parametrize("child", ["sys.exit()", "None"])
+    def test_a_forked_child_exits_without_a_report(self, tmp_path, child):
+        assert self.ended(tmp_path, f"os.wait() if os.fork() else {child}") == (0, [], 2)
 
 
 class TestSigterm:

@@ -159,9 +159,16 @@ QUEUE_MUTANTS = (
     _ahead(
         "an old claim's lease is not confirmed",
         HELD,
-        "return now < held.extend_at",
+        "return now < held.begin_by",
         "return True",
         f"{AHEAD_TESTS}::test_a_lease_is_confirmed_only_if_the_claim_is_old",
+    ),
+    _ahead(
+        "a late result counts although its work was given up",
+        HELD,
+        "self._was_seen_lost = True",
+        "pass",
+        f"{AHEAD_TESTS}::test_work_that_gives_up_with_its_lease_is_not_done",
     ),
     _ahead(
         "a repeated claim is released",
