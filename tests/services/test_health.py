@@ -159,6 +159,23 @@ def test_a_node_that_lacks_a_program_or_a_script_is_ineligible() -> None:
     assert why("sh", __file__) == why("sh", "-c", "/not/yet") == why("env", "/not/yet") == ""
 
 
+def test_an_interpreter_that_finds_its_script_by_itself_leaves_a_node_eligible(
+    tmp_path: Path,
+) -> None:
+    def why(program: str, *arguments: str) -> str:
+        (tmp_path / program).touch(0o755)
+        return why_unreadable(
+            [CommandConfig(name="app", run=(str(tmp_path / program), *arguments))]
+        )
+
+    (tmp_path / "main.js").touch()
+    assert why("node", str(tmp_path / "main")) == ""
+    assert why("perl", "-E", "sleep") == ""
+    assert why("ruby", "-E", "utf-8", __file__) == ""
+    assert why("python3", "-u", "/no/app").endswith("does not exist")
+    assert why("node", "/no/main.js").endswith("does not exist")
+
+
 def tunnel_with(tmp_path: Path, hooks: str) -> list[WireguardConfig]:
     (tmp_path / "wg0.conf").write_text(f"[Interface]\nListenPort = 51820\n{hooks}\n")
     return [WireguardConfig(name="hub", config=tmp_path / "wg0.conf")]

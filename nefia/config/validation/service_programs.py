@@ -24,6 +24,9 @@ NEEDED_TO_START = ("before_start", "run", "on_promote", "ready", "check")
 """The keys of the commands without which a service never becomes ready."""
 
 _PLAIN_WORD = re.compile(r"[\w./@%+-]+")
+_SHELL_FLAGS = re.compile(r"-[eux]+")
+_PYTHON_FLAGS = re.compile(r"-[uBEI]+")
+_NODE_ENDINGS = (".js", ".mjs", ".cjs", ".ts")
 
 
 def missing_programs(services: Iterable[ServiceConfig], arriving: Container[str] = ()) -> list[str]:
@@ -92,10 +95,16 @@ def _needed_lines(service: ServiceConfig) -> Iterator[tuple[str, CommandLine]]:
 def _script_of(line: CommandLine) -> str | None:
     """Return the file that an interpreter is to run. An option may change what follows it."""
     program, *arguments = line
-    for interpreter in INTERPRETERS:
-        if interpreter.fullmatch(os.path.basename(program)):
-            flags = r"-[eux]+" if interpreter is SHELL else r"-[uBEI]+"
-            script = next(dropwhile(re.compile(flags).fullmatch, arguments), "")
-            if _PLAIN_WORD.fullmatch(script) and not script.startswith(("-", "+")):
-                return script
-    return None
+    name = os.path.basename(program)
+    if not any(interpreter.fullmatch(name) for interpreter in INTERPRETERS):
+        return None
+    if SHELL.fullmatch(name):
+        arguments = [*dropwhile(_SHELL_FLAGS.fullmatch, arguments)]
+    elif name.startswith("python"):
+        arguments = [*dropwhile(_PYTHON_FLAGS.fullmatch, arguments)]
+    script = arguments[0] if arguments else ""
+    if not _PLAIN_WORD.fullmatch(script) or script.startswith(("-", "+")):
+        return None
+    if name == "node" and not script.endswith(_NODE_ENDINGS):
+        return None  # `node dist/main` adds the ending by itself.
+    return script
