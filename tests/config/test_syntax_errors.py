@@ -132,3 +132,16 @@ def test_any_slip_gets_a_message(tmp_path):
             text[random.randrange(len(text))] = random.choice(["", *" \n\t:-?#&*!|>'\"[]{},%\x85"])
         with suppress(InvalidConfiguration):
             loaded(tmp_path, "".join(text))
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [
+        (CLEAN.replace("hunter2", r'"\UFFFFFFFF"'), "has an escape beyond"),
+        (f"%YAML 1.0\n---\n{CLEAN}", "remove the %YAML line"),
+    ],
+    ids=["escape", "version"],
+)
+def test_what_the_parser_has_no_error_for(tmp_path, text, said):
+    with pytest.raises(InvalidConfiguration, match=said):
+        loaded(tmp_path, text)

@@ -156,9 +156,11 @@ def _compose(text: str, report: Report) -> Node | None:
     except ReaderError as error:
         line = text.count("\n", 0, error.position) + 1
         report.fail(f"has the control character U+{error.character:04X}; remove it", line)
-    except ValueError:
-        # ruamel.yaml raises this for an escape that is out of range for `chr`.
+    except (ValueError, OverflowError):
+        # ruamel.yaml raises these for an escape that is out of range for `chr`.
         report.fail("has an escape beyond \\U0010FFFF; remove it")
+    except AssertionError:  # It asserts that a %YAML line names 1.1 or 1.2.
+        report.fail("names an unknown version of YAML; remove the %YAML line")
     except RecursionError:
         report.fail(f"is nested too deeply; is this {report.subject}?")
     return root

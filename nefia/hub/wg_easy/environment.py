@@ -10,7 +10,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
 from ruamel.yaml import YAML
-from ruamel.yaml.error import YAMLError
 
 from nefia.base.encodings import ZERO_WIDTH, decode_text
 from nefia.base.errors import InvalidArgument
@@ -108,7 +107,7 @@ def _from_compose(path: Path, lines: Sequence[str]) -> dict[str, str]:
     """Read a whole compose file, or the part of one that somebody has cut out."""
     try:
         document = YAML(typ="safe", pure=True).load("\n".join(lines))
-    except (YAMLError, ValueError, TypeError, RecursionError) as error:
+    except Exception as error:  # Besides YAMLError, ruamel.yaml lets many built-in errors through.
         mark = getattr(error, "problem_mark", None)
         place = f"{path}:{mark.line + 1}" if mark else path
         hint = f"look there for a tab, an open quote or a repeated key, or {ASK_THE_CONTAINER}"
