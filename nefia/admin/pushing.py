@@ -12,9 +12,17 @@ from typing import Any, TypeAlias, TypeVar
 
 from msgspec.structs import replace
 
+from nefia.admin.parameters import LEVELS_ABOVE_JSON, MAX_NESTING, brackets, json_bytes
 from nefia.api.queue import PushedMany, QueuePushMany, TaskParams
-from nefia.api.values import MAX_REQUEST_ID_CHARACTERS, Json
+from nefia.api.values import (
+    MAX_KEY_BYTES,
+    MAX_PAYLOAD_BYTES,
+    MAX_REQUEST_ID_CHARACTERS,
+    Json,
+    from_json,
+)
 from nefia.base.errors import InvalidArgument, NefiaError, OutcomeUnknown, TooLarge
+from nefia.base.text import is_printable, nesting
 
 BATCH_TASKS = 1_000
 """The most that a daemon takes in one push."""
@@ -23,6 +31,7 @@ BATCH_CHARACTERS = 75_000
 even if each character is escaped in 12 bytes, or if each pair is an array."""
 BATCH_NUMBER_CHARACTERS = 13
 """The room that a request id must leave for the numbers of a batch and its part."""
+PAYLOAD_LEVELS = MAX_NESTING - LEVELS_ABOVE_JSON
 
 T = TypeVar("T")
 Send: TypeAlias = Callable[[QueuePushMany, str], PushedMany]
@@ -32,33 +41,61 @@ Send: TypeAlias = Callable[[QueuePushMany, str], PushedMany]
 def tasks_of(
     payloads: Iterable[Any], keys: Iterable[str | None] | None, options: TaskParams
 ) -> list[TaskParams]:
-    """Return a task with these `options` for each payload. Raises InvalidArgument."""
-    all_payloads = _listed("payloads", payloads)
-    all_keys = [None] * len(all_payloads) if keys is None else _listed("keys", keys)
+    """Return a task with these `options` for each payload. Raises InvalidArgument and TooLarge.
+
+    The daemon checks the limits too, but only after it has taken the earlier batches.
+    """
+    # Each payload is encoded as it comes, since a generator may change it for the next.
+    all_payloads = [_payload(*each) for each in _numbered("payloads", payloads)]
+    if keys is None:
+        return [replace(options, payload=payload) for payload in all_payloads]
+    all_keys = [_key(*each) for each in _numbered("keys", keys)]
     if len(all_keys) != len(all_payloads):
         raise InvalidArgument(
             f"there are {len(all_payloads)} payloads, but {len(all_keys)} keys",
             hint="give None for a task that has no key",
         )
-    tasks = []
-    for position, (payload, key) in enumerate(zip(all_payloads, all_keys, strict=True)):
-        if key is not None and not isinstance(key, str):
-            raise InvalidArgument(f"keys[{position}] must be text, not {type(key).__name__}")
-        try:
-            tasks.append(replace(options, payload=Json.of(payload), key=key or ""))
-        except InvalidArgument as error:
-            raise InvalidArgument(f"payloads[{position}]: {error.message}") from None
-    return tasks
+    pairs = zip(all_payloads, all_keys, strict=True)
+    return [replace(options, payload=payload, key=key) for payload, key in pairs]
 
 
-def _listed(name: str, values: Iterable[T]) -> list[T]:
+def _payload(position: int, value: object) -> Json:
+    try:
+        payload = Json.of(value)
+    except InvalidArgument as error:
+        raise InvalidArgument(f"payloads[{position}]: {error.message}") from None
+    text = payload.text
+    if brackets(text) > PAYLOAD_LEVELS and nesting(text) > PAYLOAD_LEVELS:
+        raise InvalidArgument(f"payloads[{position}] has more than {PAYLOAD_LEVELS} levels")
+    if len(text) > MAX_PAYLOAD_BYTES:  # What counts is the compact form, which the daemon stores.
+        _require_size(f"payloads[{position}]", json_bytes(from_json(text)), MAX_PAYLOAD_BYTES)
+    return payload
+
+
+def _key(position: int, key: object) -> str:
+    if key is None:
+        return ""
+    if not isinstance(key, str):
+        raise InvalidArgument(f"keys[{position}] must be text, not {type(key).__name__}")
+    if not is_printable(key):
+        raise InvalidArgument(f"keys[{position}] must hold printable characters only")
+    _require_size(f"keys[{position}]", key.encode(), MAX_KEY_BYTES)
+    return key
+
+
+def _require_size(name: str, text: bytes, most: int) -> None:
+    if len(text) > most:
+        raise TooLarge(f"{name} has {len(text)} bytes; at most {most} are allowed")
+
+
+def _numbered(name: str, values: Iterable[T]) -> Iterator[tuple[int, T]]:
     """Refuse one value in place of many. Its characters or keys would each become a task."""
     if isinstance(values, str | bytes | Mapping) or not isinstance(values, Iterable):
         raise InvalidArgument(
             f"{name} must be a list with an item for each task, not {type(values).__name__}",
             hint="use push for one task",
         )
-    return list(values)
+    return enumerate(values)
 
 
 def push_all(send: Send, tasks: Sequence[TaskParams], request_id: str) -> list[str]:

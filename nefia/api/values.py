@@ -27,6 +27,8 @@ MAX_PRIORITY = 1_000_000
 """Priorities range from the negative of this to this."""
 MAX_ATTEMPTS = 1_000
 MAX_DELIVERY_BYTES = 32
+MAX_PAYLOAD_BYTES = 256 * 1024
+MAX_KEY_BYTES = 256
 MAX_VALUE_BYTES = 64 * 1024
 """The size of a value in the key-value store. Escaped as JSON, it still fits into a page."""
 MAX_EVENTS = 1_000

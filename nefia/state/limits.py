@@ -12,7 +12,9 @@ from nefia.api.values import MAX_ATTEMPTS as MAX_ATTEMPTS
 from nefia.api.values import MAX_CLAIM_TASKS as MAX_CLAIM_TASKS
 from nefia.api.values import MAX_DELIVERY_BYTES as MAX_DELIVERY_BYTES
 from nefia.api.values import MAX_EVENTS as MAX_EVENTS
+from nefia.api.values import MAX_KEY_BYTES as MAX_KEY_BYTES
 from nefia.api.values import MAX_PAGE_RECORDS as MAX_PAGE_RECORDS
+from nefia.api.values import MAX_PAYLOAD_BYTES as MAX_PAYLOAD_BYTES
 from nefia.api.values import MAX_PRIORITY as MAX_PRIORITY
 from nefia.api.values import MAX_REASON_CHARACTERS as MAX_REASON_CHARACTERS
 from nefia.api.values import MAX_VALUE_BYTES as MAX_VALUE_BYTES
@@ -23,7 +25,6 @@ DAY_MS = 24 * HOUR_MS
 
 # Bounds of one command.
 
-MAX_PAYLOAD_BYTES = 256 * 1024
 MAX_LEVELS = 200
 """The nesting depth of JSON arrays and objects. It is at least that allowed in a request."""
 MAX_RESULT_BYTES = 256 * 1024
@@ -33,7 +34,6 @@ SHORT_TEXT_BYTES = 256
 MAX_NAME_BYTES = 128
 """The size of the name of a queue, user, worker or label."""
 MAX_HOST_BYTES = 255
-MAX_KEY_BYTES = 256
 MAX_PATH_BYTES = 4096
 MAX_LABELS = 64
 MAX_LABEL_BYTES = 1024
