@@ -1,7 +1,8 @@
-"""Lets a program finish its task before SIGTERM ends it.
+"""Lets a program finish its task before SIGTERM or Ctrl-C ends it.
 
-After the task the program unwinds by SystemExit, so that its `with`, `finally` and `atexit` code
-runs. It then dies by the signal, because systemd counts the exit code 143 as a failure.
+After SIGTERM and the task, the program unwinds by SystemExit, so that its `with`, `finally` and
+`atexit` code runs. It then dies by the signal, because systemd counts the exit code 143 as a
+failure.
 
 A forked child would inherit the handler, and `multiprocessing` ends its children by SIGTERM. So a
 child gets the default action back. The signal is blocked during the fork, because Python discards
@@ -25,6 +26,7 @@ SIGNAL_EXIT_BASE = 128
 THREADS_SECONDS = 5
 """How long the program's other threads may delay its end, once the main thread has unwound."""
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
+CTRL_C_NOTE = b"The worker stops after its current task. Ctrl-C again interrupts that task.\n"
 
 _forking = threading.local()
 _exiting = threading.Event()
@@ -61,6 +63,39 @@ def sigterm_deferred(stop: Callable[[], None]) -> Iterator[None]:
         _remove_handler()
         if handler.was_called:
             _exit()
+
+
+@contextmanager
+def ctrl_c_deferred(stop: Callable[[], None]) -> Iterator[None]:
+    """Make the first Ctrl-C call `stop`, and raise KeyboardInterrupt after the block.
+
+    Python would raise it anywhere, such as between the end of a task and its report. This does
+    nothing outside the main thread, or if the program handles or ignores the signal.
+    """
+    is_main = threading.current_thread() is threading.main_thread()
+    if not is_main or signal.getsignal(signal.SIGINT) is not signal.default_int_handler:
+        yield
+        return
+    pid = os.getpid()
+    was_pressed = False
+
+    def handle(_number: int, _frame: object) -> None:
+        nonlocal was_pressed
+        if was_pressed or os.getpid() != pid:  # A forked child has no task to finish.
+            raise KeyboardInterrupt
+        was_pressed = True
+        stop()
+        with suppress(OSError):  # The signal may have interrupted a write to `sys.stderr`.
+            os.write(2, CTRL_C_NOTE)
+
+    signal.signal(signal.SIGINT, handle)
+    try:
+        yield
+    finally:
+        if signal.getsignal(signal.SIGINT) is handle:
+            signal.signal(signal.SIGINT, signal.default_int_handler)
+    if was_pressed:
+        raise KeyboardInterrupt
 
 
 @contextmanager

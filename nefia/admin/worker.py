@@ -17,7 +17,7 @@ from nefia.admin.held_tasks import MAX_TASKS, Held, HeldTasks
 from nefia.admin.held_tasks import Lease as Lease
 from nefia.admin.reports import AttemptFailed, Outcome
 from nefia.admin.task_text import error_text
-from nefia.admin.termination import exits_noted, sigterm_deferred
+from nefia.admin.termination import ctrl_c_deferred, exits_noted, sigterm_deferred
 from nefia.admin.typed_client import Client, Task, default_worker_name, duration_of
 from nefia.api.queue import QueueExchange
 from nefia.base.errors import InvalidArgument
@@ -87,7 +87,8 @@ class Worker:
 
         In the main thread, SIGTERM lets the current task finish and then raises SystemExit, unless
         the program has its own handler. After the program's clean-up the process dies by that
-        signal. Other threads may delay this by 5 seconds at most.
+        signal. Other threads may delay this by 5 seconds at most. Ctrl-C lets the task finish too,
+        and then raises KeyboardInterrupt. A second Ctrl-C interrupts the task.
 
         Raises permanent errors, such as InvalidArgument and Permission. A task's KeyboardInterrupt,
         or its SystemExit while the worker is stopping, is raised again once the attempt has failed.
@@ -95,7 +96,12 @@ class Worker:
         wanted = replace(self._wanted, worker=self._name or default_worker_name())
         tasks = HeldTasks(self._lease_seconds, self._time_limit, self._most_tasks)
         courier = Courier(self._client, wanted, tasks, lambda: self._stopping)
-        with exits_noted(self.stop), sigterm_deferred(self.stop), courier:
+        with (
+            exits_noted(self.stop),
+            sigterm_deferred(self.stop),
+            ctrl_c_deferred(self.stop),
+            courier,
+        ):
             while not self._stopping:
                 courier.claim()
                 while held := courier.begin():

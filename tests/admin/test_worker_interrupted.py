@@ -1,0 +1,84 @@
+"""A program with a `nefia.Worker` that gets Ctrl-C, or whose task forks."""
+
+import json
+import signal
+import subprocess
+import sys
+
+import pytest
+
+from tests.admin.queue_daemon import QueueDaemon
+
+DONE = ("done", 1)
+UNTOUCHED = ("pending", 0)
+PROGRAM = """
+import os, signal, sys, nefia
+from nefia.admin import courier, held_tasks
+held_tasks.AHEAD_SECONDS = held_tasks.REPORT_SECONDS = held_tasks.RETURN_SECONDS = 3600
+signal.signal(signal.SIGINT, signal.default_int_handler)
+def ctrl_c():
+    signal.raise_signal(signal.SIGINT)
+def do(task, lease):
+    os.write(1, b"%d " % task.payload)
+    if task.payload == 6:
+        worker.stop()
+    if task.payload == 4:
+        {work}
+    return task.payload
+{before}
+worker = nefia.Worker(nefia.Client(sys.argv[1]), "", do)
+worker.run()
+assert signal.getsignal(signal.SIGINT) is {handler}
+"""
+
+
+@pytest.fixture
+def daemon(tmp_path):
+    with QueueDaemon(tmp_path) as daemon:
+        daemon.push(range(7))
+        yield daemon
+
+
+@pytest.fixture
+def run(tmp_path, daemon):
+    def run(work="pass", before="", handler="signal.default_int_handler"):
+        """Return the exit code, and the tasks that have begun. The last claim takes 3 to 6."""
+        text = PROGRAM.format(work=work, before=before, handler=handler)
+        argv = [sys.executable, "-c", text, tmp_path / "admin.sock"]
+        process = subprocess.run(argv, stdout=subprocess.PIPE, timeout=60)
+        return process.returncode, [int(each) for each in process.stdout.split()]
+
+    return run
+
+
+def test_ctrl_c_lets_the_task_finish(daemon, run):
+    assert run("ctrl_c()") == (-signal.SIGINT, [0, 1, 2, 3, 4])
+    assert daemon.states() == [DONE] * 5 + [UNTOUCHED] * 2
+
+
+def test_ctrl_c_between_a_task_and_its_report_loses_nothing(daemon, run):
+    before = "finish = courier.Courier.finish\n"
+    before += "courier.Courier.finish = lambda *arguments: (ctrl_c(), finish(*arguments))"
+    assert run(before=before) == (-signal.SIGINT, [0])
+    assert daemon.states() == [DONE] + [UNTOUCHED] * 6
+
+
+def test_a_second_ctrl_c_interrupts_the_task(daemon, run):
+    assert run("ctrl_c(); ctrl_c()") == (-signal.SIGINT, [0, 1, 2, 3, 4])
+    assert daemon.states() == [DONE] * 4 + [("pending", 1)] + [UNTOUCHED] * 2
+
+
+def test_a_programs_own_handler_stays(daemon, run):
+    before = "def own(*_): pass\nsignal.signal(signal.SIGINT, own)"
+    assert run("ctrl_c()", before, handler="own") == (0, list(range(7)))
+
+
+def test_ctrl_c_interrupts_a_forked_child_at_once(daemon, run):
+    run("return os.waitstatus_to_exitcode(os.wait()[1]) if os.fork() else (ctrl_c(), os._exit(0))")
+    assert json.loads(daemon.tasks()[4].result) == -signal.SIGINT
+
+
+def test_a_forked_child_that_returns_is_no_second_worker(daemon, run):
+    assert run("return os.wait()[1] if os.fork() else 'child'") == (0, list(range(7)))
+    assert daemon.states() == [DONE] * 7
+    assert json.loads(daemon.tasks()[4].result) == 0
