@@ -222,6 +222,21 @@ async def test_a_start_looks_at_the_directory_that_the_service_would_use_now(pin
     await holds(pinned, {"shop": "n1", "plain": "n1"}, seconds=1)
 
 
+@pytest.mark.release
+async def test_the_empty_volume_of_a_renamed_project_is_not_accepted(pinned):
+    new = "/var/lib/docker/volumes/renamed_rows/_data"
+    machine = pinned.machines["n1"]
+    machine.local[new] = Directory()
+
+    async def other_volume(service):
+        return [Place(new, is_shared=False)]
+
+    with patch.object(machine, "places_of", other_volume):
+        assert f"shop has its data in {ROWS}" in await refusal(pinned.accept("n1", new))
+        machine.local[new].content = machine.local[ROWS].content
+        await pinned.accept("n1", new)
+
+
 # Going back in time.
 
 

@@ -150,6 +150,7 @@ class Acceptance:
         path = place.path
         record = self._keeper.record_of(path)
         if record is None:
+            await self._require_no_empty_substitute(place)
             await self._require_no_other_data(place, token, is_declared=bool(basis.services))
         elif record.is_void:
             raise _loss(f"the cluster was recovered or restored, so {path} may be outdated")
@@ -157,6 +158,17 @@ class Acceptance:
             await self._require_copy(path, record.holder, basis)
         elif not await self._has_token(path, record):
             raise _loss(f"{path} is not the directory that was accepted", "mount that one")
+
+    async def _require_no_empty_substitute(self, place: Place) -> None:
+        """A renamed project gets new volumes, although its `data` reads as before."""
+        for service, former in await self._keeper.replaced_by(place):
+            if self._keeper.record_of(former.path) and not await self._disk.has_files(place.path):
+                raise _loss(
+                    f"{service} has its data in {former.path}, and would start on the empty "
+                    f"{place.path} instead",
+                    "give the volume its former name with name: in the Compose file, or stop the "
+                    "service and copy the data",
+                )
 
     async def _require_no_other_data(self, place: Place, token: str, *, is_declared: bool) -> None:
         """A first `accept` must not pass over what the service has written on another node."""

@@ -63,6 +63,15 @@ class DataKeeper(DataSource):
         """Return the directories of each service. Raises NefiaError."""
         return {name: await self._places_of(name) for name in self._services}
 
+    async def replaced_by(self, place: Place) -> list[tuple[str, Place]]:
+        """Return each service with the directory for which its edited files now name `place`."""
+        found = []
+        for name, service in [*self._services.items()]:
+            loaded, now = await self._places_of(name), await self.disk.places_of(service)
+            if place in now and place not in loaded:
+                found += [(name, each) for each in loaded if each not in now]
+        return found
+
     async def _places_of(self, name: str, *, afresh: bool = False) -> list[Place]:
         """A project's files may name another volume by now, so a start has to ask `afresh`."""
         places = self._places  # A reload replaces it.
