@@ -52,8 +52,12 @@ PUSH_SECONDS = 150.0
 """The time limit for the daemon's answer. It exceeds the limits of all steps of a push."""
 CALM_SECONDS = 2.0
 """After a push, the services are watched until all of them have run for this long."""
+PROJECT_CALM_SECONDS = 10.0
+"""The same with a Compose project. A container runs before its program has read its settings, and
+one that keeps restarting counts as failed only after some seconds."""
 WATCH_SECONDS = 15.0
-"""After this long, the command no longer waits for services that start slowly."""
+"""After this long, the command no longer waits for services that start slowly. It always awaits a
+project's start, and a `before_start`."""
 POLL_SECONDS = 0.1
 STATUS_SECONDS = 3.0
 """How long a check waits for the daemon, without which it works too."""
@@ -387,7 +391,8 @@ def _watch_services(setup: Setup) -> None:
     """Wait until the leader's services have run for a moment. Raises ServiceFailed if one fails."""
     began = calm_since = time.monotonic()
     awaited = ""
-    while (now := time.monotonic()) < calm_since + CALM_SECONDS:
+    calm_seconds = CALM_SECONDS
+    while (now := time.monotonic()) < calm_since + calm_seconds:
         try:
             listed = setup.call(ServiceList())
         except NefiaError as error:
@@ -409,6 +414,10 @@ def _watch_services(setup: Setup) -> None:
                 awaited = preparing[0].name
                 note(f"Waiting for before_start of {awaited}. Ctrl-C does not stop it.")
             began = now  # The push must report a migration that fails late.
+        projects = [s for s in listed.services if s.wanted and s.kind == "compose"]
+        calm_seconds = PROJECT_CALM_SECONDS if projects else CALM_SECONDS
+        if any(s.state in ("stopping", "starting") and not s.awaits_jobs for s in projects):
+            began = now  # Its own timeouts end that.
         if unsettled and now > began + WATCH_SECONDS:
             _note_waits(unsettled)
             return
@@ -530,12 +539,17 @@ def _require_reloadable(setup: Setup, config: Config) -> None:
 
 
 def _require_equal_files(checked: PushChecked) -> None:
+    from nefia.config.push.uncopied import IMAGE
+
     if paths := checked.unequal_files:
+        cure = "name it in the service's files:, or copy it yourself"
+        if images := [each for each in paths if each.startswith(IMAGE)]:
+            paths = images
+            cure = "pull it on each server, or copy it from one with docker save and docker load"
         raise Conflict(
             f"the servers have different versions of {printable(listed(paths))}, and a push does "
             "not copy that, so a failover would use another version",
-            hint="name it in the service's files:, or copy it yourself. To push something else "
-            "meanwhile, add --force",
+            hint=f"{cure}. To push something else meanwhile, add --force",
         )
 
 

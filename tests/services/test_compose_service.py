@@ -265,6 +265,16 @@ async def test_a_reload_does_not_stop_a_project_that_could_not_start_again(machi
         await machine.service.refresh()
 
 
+async def test_a_project_restarts_if_a_tag_names_another_image(machine, monkeypatch):
+    images = {"app for amd64": "old"}
+    monkeypatch.setattr(checks, "image_digests", lambda service: images.items())
+    await machine.start()
+    assert await machine.service.refresh()
+
+    images["app for amd64"] = "new"
+    assert not await machine.service.refresh()
+
+
 async def test_a_missing_image_makes_a_node_ineligible_unless_the_project_runs_there(
     machine, monkeypatch
 ):

@@ -11,6 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from nefia.base.errors import NefiaError
+from nefia.config.kinds import kind_of
 from nefia.config.push.bundle import Bundle, digest_of
 from nefia.config.push.changes import describe
 from nefia.config.push.history import History
@@ -29,6 +30,8 @@ class Loaded:
         """The fingerprint of the files that were last loaded, or empty if they were unreadable."""
         self._files: dict[Path, File] = {}
         """The files that were last loaded."""
+        self._images: dict[str, object] = {}
+        """The container images at that time. A build or a pull gives a tag another one."""
         self._states: dict[bytes, PushPlan] = {}
         """The last two loaded states since a push, by fingerprint and oldest first. If an edit is
         reloaded before it is pushed, the state to keep is the older of the two.
@@ -44,6 +47,7 @@ class Loaded:
             plan = PushPlan.present(config)
             self._newest = _fingerprint(plan)
             self._files = dict(plan.files)
+            self._images = _images_of(config)
             earlier = [each for each in self._states.items() if each[0] != self._newest]
             self._states = dict([*earlier[-1:], (self._newest, plan)])
         if is_pushed:
@@ -55,7 +59,8 @@ class Loaded:
 
     def is_on_disk(self, config: Config) -> bool:
         """Return whether the disk still has what was last loaded. Raises NefiaError."""
-        return self._newest == _fingerprint(PushPlan.present(config))
+        has_its_files = self._newest == _fingerprint(PushPlan.present(config))
+        return has_its_files and self._images == _images_of(config)
 
     def edited(self, present: PushPlan) -> set[Path]:
         """Return the paths in `present` whose content or mode has changed since the last load."""
@@ -83,3 +88,7 @@ class Loaded:
 def _fingerprint(plan: PushPlan) -> bytes:
     """Return a value that changes with the services and their files, but not with comments."""
     return digest_of(repr((plan.services(), plan.files, plan.file_sets)).encode())
+
+
+def _images_of(config: Config) -> dict[str, object]:
+    return dict(each for service in config.services for each in kind_of(service).images())

@@ -45,6 +45,8 @@ MAX_FILES = 2000
 MAX_LISTED_BYTES = 512 * 1024
 """The most bytes of all paths and digests, which must fit into one answer."""
 
+IMAGE = "the image "
+"""Precedes the name of a container image, which is compared like a file."""
 ONLY_READ = "="
 """Precedes the digest of a file that the service is known only to read."""
 WRITTEN = "written"
@@ -90,14 +92,16 @@ def digests(
     only_read: list[str] = []
     named: list[str] = []
     directories: list[str] = []
+    found: dict[str, str] = {}
     for service in services:
         named += _named_paths(service)
         if are_all_new:
             declared = [*kind_of(service).compared_files()]
             only_read += [*_scripts(service), *kind_of(service).code_files(), *declared]
             directories += filter(None, [service.directory_for("run"), *declared])
+            for name, value in kind_of(service).images():
+                found[IMAGE + name] = ONLY_READ + _salted(salt, repr(value).encode())
 
-    found: dict[str, str] = {}
     for path in filter(places.should_be_equal, _normal(only_read)):
         digest = _digest(path, salt, MAX_NAMED_BYTES)
         found[path] = digest if digest in ("", WRITTEN) else ONLY_READ + digest
@@ -229,7 +233,11 @@ def _digest(path: str, salt: bytes, most_bytes: int) -> str:
         return ""
     if not content:
         return EMPTY
-    return blake2b(b"%s %d %s" % (salt, size, content), digest_size=DIGEST_BYTES).hexdigest()
+    return _salted(salt, b"%d %s" % (size, content))
+
+
+def _salted(salt: bytes, content: bytes) -> str:
+    return blake2b(b"%s %s" % (salt, content), digest_size=DIGEST_BYTES).hexdigest()
 
 
 def _is_open_for_writing(file: BinaryIO) -> bool:

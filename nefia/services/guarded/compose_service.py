@@ -172,8 +172,11 @@ class ComposeService(ExternalService[ComposeConfig]):
         return False
 
     async def _file_digests(self) -> dict[str, bytes]:
+        """The images count too, since a build or a pull gives a tag another one."""
         service = await self._read(with_named_files, self.config)
-        return await self._read(reading.digests, service.all_files, [service])
+        files = await self._read(reading.digests, service.all_files, [service])
+        images = await self._read(lambda: dict(checks.image_digests(self.config)))
+        return files | {name: repr(value).encode() for name, value in images.items()}
 
 
 def _was_killed(trouble: Trouble) -> bool:

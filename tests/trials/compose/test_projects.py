@@ -6,8 +6,8 @@ import pytest
 
 from tests.lab.procedures import PUSH
 from tests.trials.compose.machines import make_image
-from tests.trials.compose.steps import deployed, push, settled
-from tests.trials.programs.steps import set_services
+from tests.trials.compose.steps import all_could_lead, deployed, settled
+from tests.trials.programs.steps import MOVE_SECONDS, set_services
 from tests.waiting import at_leisure
 
 SLEEP = "trap exit TERM; sleep 1d & wait"
@@ -131,9 +131,13 @@ def test_a_container_that_is_unhealthy_from_its_start_is_named(site):
     site.machines[0].write("srv/sick/compose.yaml", UNHEALTHY)
     leader = site.healthy()
     try:
-        push(site, "services: [{name: sick, kind: compose, file: /srv/sick/compose.yaml}]\n")
+        first = site.machines[0]
+        services = "services: [{name: sick, kind: compose, file: /srv/sick/compose.yaml}]\n"
+        at_leisure(lambda: all_could_lead(site), "all machines could lead", MOVE_SECONDS)
+        set_services(first, services)
+        first.type(f"{PUSH} >/dev/null 2>&1 &")  # It waits for the end of the start.
         said = f"pending: service sick is down (starting on {leader}): sick-web-1 is unhealthy"
-        at_leisure(lambda: said in leader.cli("status").stderr, "status names the container")
+        at_leisure(lambda: said in leader.cli("status").stderr, "it is named", MOVE_SECONDS)
         assert "not ready yet: sick-web-1 is unhealthy" in leader.ok("service", "list")
     finally:
         set_services(site.machines[0], "services: []\n")
