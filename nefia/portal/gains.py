@@ -37,7 +37,7 @@ def leavers_among(handovers: Iterable[Handover | None]) -> str:
     same.
     """
     left = [
-        (it.former_person, it.leaves_inactive_person, it.is_device_inactive) if it else None
+        (it.former_person, it.leaves_inactive_person, it.has_former_user) if it else None
         for it in handovers
     ]
     return sha256(json.dumps(left).encode()).hexdigest()

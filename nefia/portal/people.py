@@ -89,7 +89,7 @@ async def suspend(visit: Visit) -> Response:
     if not visit.submitted:
         return await _question(visit, "suspend_person")
     detail = await visit.site.ask(api.PortalSuspendPerson(_who(visit), secret=visit.secret))
-    return _done(visit, detail, "is suspended")
+    return _shut_out(visit, detail, "is suspended")
 
 
 async def resume(visit: Visit) -> Response:
@@ -101,7 +101,7 @@ async def remove(visit: Visit) -> Response:
     if not visit.submitted:
         return await _question(visit, "remove_person")
     detail = await visit.site.ask(api.PortalRemovePerson(_who(visit), secret=visit.secret))
-    return _done(visit, detail, "is suspended, and has no devices left")
+    return _shut_out(visit, detail, "is suspended, and has no devices left")
 
 
 async def rename(visit: Visit) -> Response:
@@ -149,6 +149,16 @@ async def _detail(visit: Visit) -> api.PersonDetail:
 
 def _url(person: api.Person) -> str:
     return f"/person?{urlencode({'id': person.id})}"
+
+
+def _shut_out(visit: Visit, leaver: api.PersonDetail, done: str) -> Response:
+    """Report no success while a device with the leaver's name works. Their page lists those."""
+    if not leaver.left_open:
+        return _done(visit, leaver, done)
+    notice = f"Access has not ended. {leaver.person.name} is suspended, but see the devices below."
+    if not leaver.in_effect:
+        notice += f" {words.NOT_IN_EFFECT}"
+    return visit.site.redirect(_url(leaver.person), notice, "bad")
 
 
 def _done(visit: Visit, detail: api.PersonDetail, done: str) -> Response:

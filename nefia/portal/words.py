@@ -55,6 +55,10 @@ _OF_FIELDS = {
     "bad_device_group": ("device_group", f"Use up to 40 {_NAME_RULE}"),
 }
 _OF_FORMS = {
+    "needs_expiry": "This person's other devices each have a last day, which would not bind this "
+    "one. Set when their access ends, or how long this device lasts.",
+    "needs_group": "Without a group, this device may reach more than this person's other devices. "
+    "Give the person or the device a group.",
     "no_address": "The VPN has no free address left. Whoever runs it needs to make room.",
     "routed": "Whole networks are reached through this device, so it can be changed only on the "
     "command line.",

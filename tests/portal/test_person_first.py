@@ -79,6 +79,35 @@ async def test_the_group_of_an_earlier_device_is_proposed_for_the_person(web):
     assert (await office.peer("pad"))["group"] == "contractors"
 
 
+async def test_a_guests_second_device_needs_an_end_too(web):
+    admin, office = await web.admin(), web.office
+    await (await office.invite("vic", expires="5h")).use()
+
+    refused = await invite(admin, "person=vic", name="phone")
+    assert "each have a last day" in refused.text
+    assert not refused.all(id="link")
+
+    await use(web, await admin.press(refused, "Create link", lasts="1"))
+    assert (await office.peer("phone"))["expires_at"]
+
+
+async def test_ending_access_is_no_success_while_a_labelled_device_works(web):
+    admin, office = await web.admin(), web.office
+    await (await office.invite("bob")).use()
+    await add(web, "phone", owner="Bob")
+
+    suspended = await end_all_access(admin, await person_page(admin, "bob"))
+    question = await admin.follow(suspended, "Remove devices")
+    removed = await admin.press(question, "Remove devices")
+
+    for page in (suspended, removed):
+        assert page.one(role="status").text.startswith("Access has not ended")
+        assert "phone" in page.one(id="left-open").text
+        assert "has ended this person's access" not in page.text
+    await admin.press(await admin.follow(removed, "phone"), "Disable")
+    assert "has ended this person's access" in (await person_page(admin, "bob")).text
+
+
 async def test_an_administrator_invites_a_device_of_their_own_but_lifts_no_limit(web):
     admin = await web.admin()
     await web.office.ask("person_set", who="desk", group="office")

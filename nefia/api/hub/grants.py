@@ -95,7 +95,7 @@ class NewInvitation(Params):
     """How long the link works: a day by default, and 30 days at most."""
     expires: Duration | None = None
     """How long the peer is admitted, from the use of the link. By default the tunnel's
-    `lifetime`."""
+    `lifetime`, but the default is refused if each other device of the person has its own expiry."""
     owner: Owner = ""
     group: GroupName = ""
 

@@ -117,6 +117,8 @@ Reason: TypeAlias = Literal[
     "often_renamed",
     "bad_device_group",
     "name_invited",
+    "needs_expiry",
+    "needs_group",
     "maintenance_off",
     "other_drained",
     "indispensable",
@@ -169,6 +171,8 @@ REFUSALS: dict[Reason, tuple[type[errors.NefiaError], str]] = {
     "often_renamed": (errors.TooLarge, "This person has had too many names to get another."),
     "bad_device_group": (errors.InvalidArgument, f"A group's name is short, {_NAMED}."),
     "name_invited": (errors.Conflict, "Another person's open invitation has this name."),
+    "needs_expiry": (errors.Conflict, "This person's other devices expire. Say when it ends."),
+    "needs_group": (errors.Conflict, "It needs a group, like this person's other devices."),
     "maintenance_off": (
         errors.Permission,
         "Maintenance is not enabled here. An operator can set the portal's maintenance: true.",

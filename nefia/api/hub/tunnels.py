@@ -209,11 +209,14 @@ class Handover(Struct, frozen=True, kw_only=True):
     whenever the device's person has none."""
     is_device_inactive: bool = False
     """The device has itself expired, or is disabled."""
+    is_used_loaner: bool = False
+    """The device belonged to nobody, has an expiry and has been in use, and its `owner` does not
+    name its new person."""
 
     @property
     def has_former_user(self) -> bool:
         """Somebody else may have a copy of the device's file."""
-        return self.former_person is not None or self.is_device_inactive
+        return self.former_person is not None or self.is_device_inactive or self.is_used_loaner
 
     @property
     def leaves_inactive_person(self) -> bool:

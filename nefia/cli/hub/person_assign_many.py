@@ -60,7 +60,7 @@ def assign_many(
     A line without a person is skipped. If any other cannot be assigned, nothing changes.
     A device that leaves a person who is not active loses its key. One that leaves an active person
     needs --end-key or --keep-key. These and --drop-group apply only to the devices that leave
-    another person, have expired or are disabled.
+    another person, have expired, are disabled or are used loaners.
 
     Each 200 lines are one change. If a longer list is interrupted, run the command again.
     """

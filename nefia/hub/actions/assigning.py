@@ -27,7 +27,13 @@ from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.peers.peer_settings import require_in_cluster
 from nefia.hub.people import handover
-from nefia.hub.people.assignment_plan import Planner, rights_after, suggest, without_stale_owner
+from nefia.hub.people.assignment_plan import (
+    Planner,
+    Row,
+    rights_after,
+    suggest,
+    without_stale_owner,
+)
 from nefia.hub.people.listing import Roster, find_person
 from nefia.state.commands import AssignDevice
 from nefia.state.tunnels.peers import Tunnels
@@ -97,7 +103,8 @@ class Assigning:
         command = await self._command_for(asked, peer, directory)
         plan = await Plan.of(self._hubs, [replace(command, by=by)])
         keys = command.public_key, command.placeholder_key
-        kept = handover.handover_of(command, peer, directory, self._hubs.now())
+        sighted = self._hubs.node.machine.tunnels.sightings.records
+        kept = handover.handover_of(command, peer, directory, sighted, self._hubs.now())
         handover.require_decided(asked, peer.name, kept)
         return plan, _Effects(keys, bool(plan.events), plan.regroupings, kept)
 
@@ -162,9 +169,13 @@ class Assigning:
             return replace(first, in_effect=await self._hubs.sync_all())
         level = self._hubs.node.replica.feature_level
         roster = Roster.of(self._hubs)
-        rows = await self._hubs.in_thread(
-            lambda: Planner(directory, roster, require_allowed, level).plan(request.assignments)
-        )
+        sighted = self._hubs.node.machine.tunnels.sightings.records
+
+        def plan_rows() -> list[Row]:
+            planner = Planner(directory, roster, require_allowed, level, sighted)
+            return planner.plan(request.assignments)
+
+        rows = await self._hubs.in_thread(plan_rows)
         results = [each.result for each in rows]
         wrong = next((each for each in results if each.problem), None)
         if wrong and not request.dry_run:

@@ -188,6 +188,9 @@ class GrantActions:
         grant, warnings = await self.prepare_invitation(request, secret)
         grant = await self._with_invitee(grant, request.person)
         self._require_no_link_of_another(grant)
+        tunnels = self._node.machine.tunnels
+        person = tunnels.person(grant.holder)
+        comparison.require_stated_terms(grant, person, tunnels, self._hubs.now())
         return await self.store_invitation(grant, secret, request.valid, "", warnings)
 
     def _require_no_link_of_another(self, new: Grant) -> None:

@@ -20,11 +20,11 @@ from nefia.hub.actions.person_admin import PersonAdmin
 from nefia.hub.actions.together import Plan
 from nefia.hub.actions.visit import Visit, check, check_settings
 from nefia.hub.peers.peer_settings import duration_ms, require_unbound
-from nefia.hub.people import namesakes
+from nefia.hub.people import comparison, namesakes
 from nefia.hub.people.listing import find_person, known_people
 from nefia.hub.people.namesakes import KnownPeople
 from nefia.state.commands import ChangePerson, Step
-from nefia.state.records import Identity, Person
+from nefia.state.records import Grant, GrantKind, Identity, Person
 from nefia.state.tunnels import rule, validation
 from nefia.state.tunnels.people import People, changed
 
@@ -208,9 +208,20 @@ class Inviting:
         if rule.standing(afterwards, self._hubs.now()) != "active":
             raise refusal("suspended")
         require_unbound(afterwards, as_stored(request.group))
-        if not People(self._hubs.node.machine.tunnels).has_room(person.identity):
+        tunnels = self._hubs.node.machine.tunnels
+        if not People(tunnels).has_room(person.identity):
             raise refusal("no_room")
         await self._require_free_name(visit, as_stored(request.name), person)
+        invitation = Grant(
+            hash="",
+            kind=GrantKind.INVITATION,
+            service=visit.grant.service,
+            name=as_stored(request.name),
+            group=as_stored(request.group),
+            lifetime_ms=duration_ms("expires", request.expires),
+            invitee=person.identity,
+        )
+        comparison.require_stated_terms(invitation, afterwards, tunnels, self._hubs.now())
         return change
 
     async def _require_free_name(self, visit: Visit, name: str, person: Person) -> None:

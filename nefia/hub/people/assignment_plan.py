@@ -10,7 +10,7 @@ Call it in a thread, since it goes through all peers and people.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from functools import cached_property
 
 from attrs import define, field, frozen
@@ -49,6 +49,8 @@ class Planner:
     """Raises a refusal for a peer that the asker may not give away."""
     level: int
     """The feature level in force."""
+    sighted: Container[tuple[str, str]]
+    """The tunnel and the key of each peer that has been in use."""
     _keys: set[str] = field(init=False, factory=set)
     _added: dict[str, Person] = field(init=False, factory=dict)
     """The people whom earlier rows add, by their names."""
@@ -95,7 +97,7 @@ class Planner:
         command = self._command(asked, peer, person) if changes else None
         handover = None
         if command:
-            handover = handover_of(command, peer, self.directory, self.roster.now)
+            handover = handover_of(command, peer, self.directory, self.sighted, self.roster.now)
             try:
                 require_decided(asked, peer.name, handover)
             except Conflict as error:

@@ -1,7 +1,8 @@
 """Compares what an invitation gives with what its person's other devices have.
 
 A contractor's laptop is in a narrow group and expires in a month. Both were set on the laptop, not
-on the person, so an invitation for a phone has neither limit. Whoever invites is warned of that.
+on the person, so an invitation for a phone has neither limit. Such an invitation is refused
+unless it says what the phone gets.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from attrs import frozen
 
 from nefia.api.hub.access import ANY, Rule, described
 from nefia.api.hub.people import LOST
+from nefia.base.errors import Conflict
 from nefia.base.text import listed
 from nefia.state.records import Grant, GrantKind, Person, TunnelAccess, TunnelPeer
 from nefia.state.tunnels import rule
@@ -39,26 +41,53 @@ def group_of(invitation: Grant, tunnels: Tunnels) -> str:
     return LOST if tunnels.needs_group(*whose) or tunnels.had_narrower_group(*whose) else ""
 
 
+def require_stated_terms(invitation: Grant, person: Person, tunnels: Tunnels, now: int) -> None:
+    """Raise Conflict if the new device would escape a limit of all the others by mere omission.
+
+    `person` is as the request leaves them.
+    """
+    others = _others(invitation, tunnels, now)
+    if not others:
+        return
+    whose = f"the other devices of {person.name or person.subject} ({_names(others)})"
+    has_end = invitation.lifetime_ms or invitation.never_expires or person.expires_ms
+    if not has_end and all(each.has_own_expiry for each in others):
+        raise Conflict(
+            f"{whose} have an expiry, which would not bind {invitation.name}",
+            hint="say when it ends, such as with --expires 30d or --expires never",
+            reason="needs_expiry",
+        )
+    has_group = person.group or group_of(invitation, tunnels)
+    access = tunnels.access.table.records.get(invitation.service)
+    if access and not has_group and not any(covers(access, each.group, "") for each in others):
+        groups = sorted({each.group for each in others} - {LOST})
+        raise Conflict(
+            f"without a group, {invitation.name} may reach more than {whose}",
+            hint=f"give it one with --group {groups[0] if groups else 'NAME'}",
+            reason="needs_group",
+        )
+
+
 def excesses(invitation: Grant, tunnels: Tunnels, now: int) -> Iterator[str]:
     """Yield a sentence for each way in which the new device gets more than all the others."""
-    person = tunnels.person(invitation.holder)
     new = _invited(invitation, tunnels)
     if new.group == LOST:
         yield f"{new.name} needs a group, and reaches nothing until it or its person has one."
-    others = _others(invitation, person, tunnels, now)
+    others = _others(invitation, tunnels, now)
     if not others:
         return
-    names = listed(sorted(each.name for each in others))
+    names = _names(others)
     access = tunnels.access.table.records.get(invitation.service)
     if access and not any(covers(access, each.group, new.group) for each in others):
         reach = described(access.may_reach(new.group))
         yield f"{new.name} may reach more than the person's other devices ({names}): {reach}."
-    has_expiry = new.has_own_expiry or person.expires_ms
-    if not has_expiry and all(each.has_own_expiry for each in others):
-        yield f"The expiry of the person's other devices ({names}) does not bind {new.name}."
 
 
-def _others(invitation: Grant, person: Person, tunnels: Tunnels, now: int) -> list[_Device]:
+def _names(devices: list[_Device]) -> str:
+    return listed(sorted(each.name for each in devices))
+
+
+def _others(invitation: Grant, tunnels: Tunnels, now: int) -> list[_Device]:
     """Return the person's devices in this tunnel, and those to which they are invited."""
 
     def device(peer: TunnelPeer) -> _Device:
@@ -66,13 +95,14 @@ def _others(invitation: Grant, person: Person, tunnels: Tunnels, now: int) -> li
         group = rule.terms(peer, profile, tunnels.people.records, now).group
         return _Device(peer.name, group, profile.is_expiry_fixed and bool(peer.expires_ms))
 
+    who = invitation.holder
     people = People(tunnels)
-    peers = [it for it in people.devices(person.identity) if it.service == invitation.service]
+    peers = [it for it in people.devices(who) if it.service == invitation.service]
     invited = [
         _invited(each, tunnels)
-        for each in people.grants(person.identity, now)
+        for each in people.grants(who, now)
         if each.kind is GrantKind.INVITATION
-        and each.holder == person.identity
+        and each.holder == who
         and each.name != invitation.name
         and not each.replaces
     ]

@@ -6,9 +6,13 @@ does the key of a device that has expired or is disabled, since its new person w
 
 The laptop may also change hands a day before its owner leaves. But a working device may just as
 well stay with one human, who has two entries. So the request has to say what becomes of that key.
+The same goes for a loaner: it belongs to nobody, has a last day, and has been in use. It may have
+expired for a guest, and have been renewed for its next user.
 """
 
 from __future__ import annotations
+
+from collections.abc import Container
 
 from msgspec.structs import replace
 
@@ -65,10 +69,22 @@ def _ending_key(command: AssignDevice, peer: KnownPeer, directory: PeerDirectory
     return replace(command, placeholder_key=key, sealed_key=sealed)
 
 
+def _is_loaner(command: AssignDevice, peer: KnownPeer, directory: PeerDirectory) -> bool:
+    """A device whose owner label names its new person is taken to be in their hands already."""
+    if peer.identity or not command.identity or not peer.expires_ms:
+        return False
+    person = rule.person_of(command.identity, directory.registry.people)
+    return peer.owner.casefold() != (person.name or person.subject).casefold()
+
+
 def handover_of(
-    command: AssignDevice, peer: KnownPeer, directory: PeerDirectory, now: int
+    command: AssignDevice,
+    peer: KnownPeer,
+    directory: PeerDirectory,
+    sighted: Container[tuple[str, str]],
+    now: int,
 ) -> Handover:
-    """`peer` and `directory` are from before the command."""
+    """`peer` and `directory` are from before the command. `sighted` has the used peers."""
     registry = directory.registry
     place = directory.service, peer.public_key
     own_group = group_sources.own_group(registry.profiles.get(place) or PeerProfile(*place))
@@ -86,6 +102,7 @@ def handover_of(
         keeps_key=not (ends_key or is_placeholder(peer.public_key)),
         own_group=None if command.drops_group else own_group or None,
         is_device_inactive=is_inactive or is_disabled,
+        is_used_loaner=place in sighted and _is_loaner(command, peer, directory),
     )
 
 

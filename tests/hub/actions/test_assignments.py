@@ -92,14 +92,13 @@ async def test_an_invitation_warns_if_it_gives_more_than_the_other_devices_have(
 
     await restrict(office)
     await (await office.invite("gina", group="contractors", expires="9h")).use()
-    both = await excesses("second", person="gina")
-    assert "second needs a group, and reaches nothing" in both
-    assert "does not bind second" in both
+    ungrouped = await excesses("second", person="gina", expires="1h")
+    assert "second needs a group, and reaches nothing" in ungrouped
     assert not await excesses("second", person="gina", group="contractors", expires="1h")
     await office.ask("person_set", who="gina", group="office", expires="9h")
     assert not await excesses("second", person="gina")
     assert not await excesses("tom", group="contractors")
-    assert "may reach more" in await excesses("tablet", person="tom")
+    assert "may reach more" in await excesses("tablet", person="tom", group="office")
 
 
 @pytest.mark.parametrize(

@@ -111,8 +111,10 @@ async def test_a_deleted_expiry_brings_back_the_lifetime(office):
         await office.tunnel("set", name=laptop, renews=True)
 
 
-async def test_the_upgrade_changes_no_access_and_names_what_deserves_a_look(unformed):
+async def test_the_upgrade_changes_no_access_and_names_what_deserves_a_look(unformed, monkeypatch):
     office, cluster = unformed, unformed.cluster
+    # 0.4.0 made an invitation without a group for anybody.
+    monkeypatch.setattr("nefia.hub.people.comparison.require_stated_terms", lambda *_: None)
 
     def as_in_0_4_0(command):
         later = {"copies_nothing", "is_unmapped"}.intersection(command.__struct_fields__)

@@ -64,6 +64,7 @@ async def test_a_device_keeps_its_group_and_if_asked_its_key_and_says_so(office,
         "keeps_key": True,
         "own_group": "finance",
         "is_device_inactive": False,
+        "is_used_loaner": False,
     }
     assert "10.99.0.20/32" in [rule["to"] for rule in given["may_reach"]]
     assert opened(given) == [(whom, PAYROLL)]

@@ -13,6 +13,7 @@ from nefia.state.commands import AssignDevice, ChangePerson
 from nefia.state.records import Identity
 from tests.hub.actions.office import new_key
 from tests.hub.actions.restoring import access
+from tests.portal.visits import hear
 
 pytestmark = pytest.mark.slow
 
@@ -169,6 +170,48 @@ async def test_a_disabled_device_of_nobody_needs_a_choice(office, door):
     await let_in_again(office)
 
     assert key in access(office)
+
+
+async def with_renewed_loaner(office, **settings) -> str:
+    """Return the key of a laptop of nobody, which a guest has used until it expired."""
+    key = await with_laptop(office)
+    await unassign(office, keep_key=True)
+    await hear(office, key, "192.0.2.7:51820", handshake=1_000)
+    await expire(office)
+    await office.tunnel("set", name="laptop", expires="30d", **settings)
+    return key
+
+
+@pytest.mark.parametrize("door", [assign, assign_many, assign_in_portal, assign_many_in_portal])
+async def test_a_loaner_that_is_renewed_first_needs_a_choice(office, door):
+    key = await with_renewed_loaner(office)
+
+    with pytest.raises(Conflict, match="its former user may have a copy"):
+        await door(office)
+    await door(office, end_key=True)
+
+    assert key not in access(office)
+
+
+async def test_a_used_device_goes_to_the_person_on_its_label_without_a_choice(office):
+    key = await with_renewed_loaner(office, owner="ivy")
+    await assign(office)
+    assert key in access(office)
+
+
+async def test_an_unused_device_with_a_last_day_needs_no_choice(office):
+    await office.tunnel("add", name="laptop", public_key=(key := new_key()), expires="30d")
+    await office.ask("person_add", name="Ivy")
+    await assign(office)
+    assert key in access(office)
+
+
+async def test_a_persons_device_that_is_renewed_first_needs_a_choice(office):
+    await with_laptop(office)
+    await expire(office)
+    await let_in_again(office)
+    with pytest.raises(Conflict, match="Lea may have a copy"):
+        await assign(office)
 
 
 async def test_an_expired_persons_key_ends(office):
