@@ -1,4 +1,4 @@
-"""Lets a program finish its task before SIGTERM or Ctrl-C ends it.
+"""Lets a program finish its task before SIGTERM ends it, and report it before Ctrl-C does.
 
 After SIGTERM and the task, the program unwinds by SystemExit, so that its `with`, `finally` and
 `atexit` code runs. It then dies by the signal, because systemd counts the exit code 143 as a
@@ -26,7 +26,6 @@ SIGNAL_EXIT_BASE = 128
 THREADS_SECONDS = 5
 """How long the program's other threads may delay its end, once the main thread has unwound."""
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
-CTRL_C_NOTE = b"The worker stops after its current task. Ctrl-C again interrupts that task.\n"
 
 _forking = threading.local()
 _exiting = threading.Event()
@@ -66,8 +65,8 @@ def sigterm_deferred(stop: Callable[[], None]) -> Iterator[None]:
 
 
 @contextmanager
-def ctrl_c_deferred(stop: Callable[[], None]) -> Iterator[None]:
-    """Make the first Ctrl-C call `stop`, and raise KeyboardInterrupt after the block.
+def ctrl_c_deferred(stop: Callable[[], None], is_in_task: Callable[[], bool]) -> Iterator[None]:
+    """Make a first Ctrl-C between tasks call `stop`, and raise KeyboardInterrupt after the block.
 
     Python would raise it anywhere, such as between the end of a task and its report. This does
     nothing outside the main thread, or if the program handles or ignores the signal.
@@ -81,12 +80,10 @@ def ctrl_c_deferred(stop: Callable[[], None]) -> Iterator[None]:
 
     def handle(_number: int, _frame: object) -> None:
         nonlocal was_pressed
-        if was_pressed or os.getpid() != pid:  # A forked child has no task to finish.
+        if was_pressed or is_in_task() or os.getpid() != pid:
             raise KeyboardInterrupt
         was_pressed = True
         stop()
-        with suppress(OSError):  # The signal may have interrupted a write to `sys.stderr`.
-            os.write(2, CTRL_C_NOTE)
 
     signal.signal(signal.SIGINT, handle)
     try:

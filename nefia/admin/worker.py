@@ -77,6 +77,7 @@ class Worker:
             lease=duration_of("lease", lease),
         )
         self._stopping = False
+        self._is_in_task = False
 
     def stop(self) -> None:
         """Make `run` return after the current task. Safe in other threads and signal handlers."""
@@ -87,8 +88,7 @@ class Worker:
 
         In the main thread, SIGTERM lets the current task finish and then raises SystemExit, unless
         the program has its own handler. After the program's clean-up the process dies by that
-        signal. Other threads may delay this by 5 seconds at most. Ctrl-C lets the task finish too,
-        and then raises KeyboardInterrupt. A second Ctrl-C interrupts the task.
+        signal. Other threads may delay this by 5 seconds at most.
 
         Raises permanent errors, such as InvalidArgument and Permission. A task's KeyboardInterrupt,
         or its SystemExit while the worker is stopping, is raised again once the attempt has failed.
@@ -99,7 +99,7 @@ class Worker:
         with (
             exits_noted(self.stop),
             sigterm_deferred(self.stop),
-            ctrl_c_deferred(self.stop),
+            ctrl_c_deferred(self.stop, lambda: self._is_in_task),
             courier,
         ):
             while not self._stopping:
@@ -114,7 +114,7 @@ class Worker:
         task = held.task
         pid = os.getpid()
         try:
-            result = self._do(task, held.lease)
+            result = self._call(held)
             if os.getpid() != pid:  # It would run the parent's next tasks a second time.
                 raise SystemExit
         except AttemptFailed as failure:
@@ -133,6 +133,13 @@ class Worker:
                 courier.finish(held, Outcome.failed(task, AttemptFailed(mistake.message, 0)))
                 raise mistake  # The same mistake would use up the attempts of every task.
             courier.finish(held, Outcome.done(task, result))
+
+    def _call(self, held: Held) -> object:
+        self._is_in_task = True
+        try:
+            return self._do(held.task, held.lease)
+        finally:
+            self._is_in_task = False
 
     def _ends_the_program(self, error: BaseException) -> bool:
         if isinstance(error, BaseExceptionGroup):  # Trio wraps the exceptions of its tasks.

@@ -51,11 +51,6 @@ def run(tmp_path, daemon):
     return run
 
 
-def test_ctrl_c_lets_the_task_finish(daemon, run):
-    assert run("ctrl_c()") == (-signal.SIGINT, [0, 1, 2, 3, 4])
-    assert daemon.states() == [DONE] * 5 + [UNTOUCHED] * 2
-
-
 def test_ctrl_c_between_a_task_and_its_report_loses_nothing(daemon, run):
     before = "finish = courier.Courier.finish\n"
     before += "courier.Courier.finish = lambda *arguments: (ctrl_c(), finish(*arguments))"
@@ -63,8 +58,8 @@ def test_ctrl_c_between_a_task_and_its_report_loses_nothing(daemon, run):
     assert daemon.states() == [DONE] + [UNTOUCHED] * 6
 
 
-def test_a_second_ctrl_c_interrupts_the_task(daemon, run):
-    assert run("ctrl_c(); ctrl_c()") == (-signal.SIGINT, [0, 1, 2, 3, 4])
+def test_ctrl_c_interrupts_the_task(daemon, run):
+    assert run("ctrl_c()") == (-signal.SIGINT, [0, 1, 2, 3, 4])
     assert daemon.states() == [DONE] * 4 + [("pending", 1)] + [UNTOUCHED] * 2
 
 
