@@ -96,6 +96,8 @@ def test_declared_data_is_never_among_them(tmp_path):
     [
         "{",
         "[1]",
+        "%YAML 1.0\n---\na: b",
+        r'a: "\UFFFFFFFF"',
         "\0",
         "services: [a]",
         "services: {web: {env_file: {path: [{}]}, extends: []}}",

@@ -17,7 +17,6 @@ from typing import Any, NamedTuple
 
 from attrs import evolve, frozen
 from ruamel.yaml import YAML
-from ruamel.yaml.error import YAMLError
 
 from nefia.base.text import is_printable
 from nefia.config.compose.command import ProjectInvalid, environment_of, interpolate, stamp
@@ -154,7 +153,7 @@ def _interpolated(
 @lru_cache(MAX_REMEMBERED)
 def _documents(path: str, _stamp: object) -> list[dict[str, Any]]:
     """The base loader leaves all values as text, and ignores Compose's tags, such as `!reset`."""
-    with suppress(OSError, YAMLError, ValueError, TypeError, RecursionError):
+    with suppress(Exception):  # For a faulty file, the parser raises errors of many kinds.
         if os.path.isfile(path):
             with open(path, "rb") as file:
                 documents = YAML(typ="base", pure=True).load_all(file.read(MAX_FILE_BYTES))
