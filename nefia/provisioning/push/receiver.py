@@ -382,12 +382,15 @@ class Receiver:
 
         for seconds in (AWAIT_SECONDS, VALIDATION_SECONDS):
             with self._outside.move_on_after(seconds):
-                while self._node().may_lead and not is_in_force():
+                # The command watches the services next, so they must have seen their new files.
+                while self._node().may_lead and (self.is_installing or not is_in_force()):
                     await self._attempted.wait()
                 return Answer(is_witness=not self._node().may_lead)
             if self.problem or not self.is_installing:
                 break
-        raise Conflict(self.why_not_installed())
+        if not is_in_force():
+            raise Conflict(self.why_not_installed())
+        return Answer()
 
     async def _confirm(self, number: int) -> Answer:
         statement = self._statements.accepted(KIND)
