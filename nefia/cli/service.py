@@ -116,6 +116,10 @@ def start(setup: Setup, name: str) -> None:
     if show_data(answer := setup.answer(ServiceStart(name))):
         return
     state = answer.result.service.state
+    if state == "stopped" and not answer.result.service.awaits_jobs:
+        # The services are moving, as to the new holder of their data.
+        line(f"{name} starts with the next leader. See nefia service list.")
+        return
     line(f"{name} {'is' if answer.result.changed else 'was not stopped: it is'} {state}.")
     if state != "running":
         _explain(answer.result.service)

@@ -619,12 +619,14 @@ class TenureManager(LeaderServices):
 
     async def settle(self, name: str) -> None:
         supervisor = self.supervisor
-        timeout = supervisor.find(name).service.config.start_timeout + supervisor.stop_seconds(name)
-        with self._clock.deadline_scope(self._clock.now() + timeout):
+        started_by = self._clock.now() + supervisor.find(name).service.config.start_timeout
+        with self._clock.deadline_scope(started_by + supervisor.stop_seconds(name)):
             # A reload may replace the service meanwhile.
             while self.is_serving and not (each := supervisor.shown(name)).is_as_wanted:
                 if each.is_wanted and supervisor.is_paused(each):
                     return  # It starts on the next leader.
+                if each.state is ServiceState.WAITING and self._clock.now() > started_by:
+                    return  # The rest of the time is for a stop, and a worker's takes minutes.
                 await sleep(self._clock, POLL_SECONDS)
 
     def job_timeouts(self, name: str) -> int:
