@@ -171,6 +171,11 @@ async def test_claims_whose_answers_find_no_room_return_their_tasks(cluster, mon
     answers = [answer for batch in batches for answer in batch]
     got = [line["result"]["task"]["id"] for line in shown(answers) if line["ok"]]
     assert 0 < len(got) < len(answers) == 8
+    # The admin server reports these as unread, which test_admin_requeue.py shows.
+    for request, result in answers:
+        if isinstance(result, OutcomeUnknown):
+            follower.requeuer.add(request)
+    await trio.sleep(2)
     for task in (cluster.up["n1"].machine.get_task(str(n + 1)) for n in range(8)):
         assert (task.state, task.attempt) == (("leased", 1) if task.id in got else ("pending", 0))
 

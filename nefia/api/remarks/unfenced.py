@@ -64,8 +64,8 @@ class AddressNotRemoved(KeyMissing, tag="address_not_removed"):
 
     headline = "two nodes may hold the address that {service} adds"
     remedy = (
-        "Use `kind: address`, which fences the address, or remove it in `on_demote`. Look for "
-        "leftovers with `ip address` on each node."
+        "Use `kind: address`, which fences the address, or add an `on_demote` that undoes it. "
+        "Look for leftovers with `ip address` on each node."
     )
     service: Public[str]
 
@@ -73,7 +73,7 @@ class AddressNotRemoved(KeyMissing, tag="address_not_removed"):
         "on_promote of {service} adds an IP address that nothing removes, so after a switchover "
         "two nodes hold it"
     )
-    advice = "use kind: address, or remove the address in on_demote"
+    advice = "use kind: address, or add an on_demote that takes the address away"
 
 
 class ScriptLeavesFence(MachineFault, tag="script_leaves_fence"):
