@@ -143,7 +143,7 @@ def changed_volumes(service: ComposeConfig, project: Project) -> Iterator[str]:
                 f"the volume {key} of {service.name} exists on this machine as {volume.name}, with "
                 f"another driver or other options than in {service.file}, and Docker would go on "
                 "using those; give the volume a new name in that file, so that each machine makes "
-                "it anew"
+                "it again"
             )
 
 

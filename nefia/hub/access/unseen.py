@@ -8,7 +8,7 @@ to all who reach the office. A file has seen the policy in force in two cases:
   that is the only source of changes is such a file, whatever its `based_on` says.
 
 Two exports of one policy differ in their `file_id`, so neither passes for the other. An older
-copy of one file has the same content as a revert in git, but a revert writes the file anew. So the
+copy of one file has the same content as a revert in git, but a revert saves the file again. So the
 time at which a file was saved tells them apart.
 """
 
