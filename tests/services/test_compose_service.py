@@ -320,3 +320,16 @@ async def test_a_start_mounts_no_other_volume_than_the_one_that_was_verified(mac
     machine.project = evolve(PROJECT, volumes={"rows": Volume("rows-node-1")})
     assert "use no NEFIA_ variable" in await machine.why_start_fails()
     assert machine.starts == []
+
+
+async def test_if_docker_is_slow_the_cause_comes_from_compose(machine, autojump_clock, monkeypatch):
+    async def hang(command, **options):
+        await trio.sleep_forever()
+
+    await machine.start()
+    monkeypatch.setattr(trio, "run_process", hang)
+    machine.containers["web"] = CRASHED
+    machine.service.has_failed("exit code 1: web-1 | no table")
+    said = (await machine.service.failed()).message
+    assert said.startswith("web has exited with code 3")
+    assert said.endswith("no table")

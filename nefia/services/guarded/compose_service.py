@@ -162,6 +162,10 @@ class ComposeService(ExternalService[ComposeConfig]):
             mask = Mask([*self.config.env, *self._project.secrets])
             if cause := cause_of_failure(mask.output(done.stdout[-MAX_OUTPUT_BYTES:])):
                 return f"{trouble.text}: {cause}"
+            return trouble.text
+        # A busy Docker answers too late, but Compose has printed the container's lines too.
+        if self._failed.is_set():
+            return f"{trouble.text}; docker compose up has ended: {self._failure}"
         return trouble.text
 
     async def refresh(self) -> bool:

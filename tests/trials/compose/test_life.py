@@ -106,7 +106,7 @@ def test_a_bad_deployment_is_rolled_back(site, client):
     first.write("srv/shop/compose.override.yaml", override)
     pushing, rollback = (command for command, _ in commands(DEPLOYING))
     failure = typed(first, pushing, fails=True)
-    assert "shop-migrate-1 has exited with code 3: error: no table for ${KEY}" in failure
+    assert re.search(r"shop-migrate-1 has exited with code 3.* no table for \$\{KEY\}", failure)
     assert "no table for ${KEY}" in first.ok("service", "logs", "shop")
 
     typed(first, rollback)

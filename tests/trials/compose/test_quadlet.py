@@ -32,7 +32,9 @@ def judges(site) -> Judges:
         machine.write("etc/containers/containers.conf", SETTINGS)
         machine.type("iptables --policy FORWARD ACCEPT")  # Docker has changed that.
         machine.type("podman load --input=/shared/image.tar")
-        for_judges = f"Volume=/shared:/shared\nEnvironment=NEFIA_NODE_ID={machine.node_id}\n"
+        # A push refuses a Quadlet that differs between the machines.
+        machine.write("var/lib/node.env", f"NEFIA_NODE_ID={machine.node_id}\n")
+        for_judges = "Volume=/shared:/shared\nEnvironmentFile=/var/lib/node.env\n"
         quadlet = f"{QUADLET.text}{for_judges}StopTimeout=1\n"
         machine.write("etc/containers/systemd/web.container", quadlet)
         machine.type("systemctl daemon-reload")
