@@ -414,7 +414,7 @@ def _watch_services(setup: Setup) -> None:
                 awaited = preparing[0].name
                 note(f"Waiting for before_start of {awaited}. Ctrl-C does not stop it.")
             began = now  # The push must report a migration that fails late.
-        projects = [s for s in listed.services if s.wanted and s.kind == "compose"]
+        projects = [s for s in listed.services if s.wanted and _fails_late(s.kind)]
         calm_seconds = PROJECT_CALM_SECONDS if projects else CALM_SECONDS
         if any(s.state in ("stopping", "starting") and not s.awaits_jobs for s in projects):
             began = now  # Its own timeouts end that.
@@ -424,6 +424,12 @@ def _watch_services(setup: Setup) -> None:
         if unsettled:
             calm_since = now
         time.sleep(POLL_SECONDS)
+
+
+def _fails_late(kind: str) -> bool:
+    from nefia.config.schema.services import KINDS
+
+    return kind in KINDS and KINDS[kind].fails_late
 
 
 def _note_waits(unsettled: list[ServiceStatus]) -> None:

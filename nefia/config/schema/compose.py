@@ -70,6 +70,8 @@ class ComposeConfig(ServiceBase):
     """A Docker Compose project. Its containers can start only on the leader, and are killed when
     the lease ends."""
 
+    fails_late = True
+
     kind: str = kind_of(KIND)
     file: str = field(
         metadata=described(

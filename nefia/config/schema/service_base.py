@@ -121,6 +121,8 @@ class ServiceBase:
     is_vital: ClassVar[bool] = True
     """If False, the service starts last and stops first, and its failures affect no other service.
     """
+    fails_late: ClassVar[bool] = False
+    """True if a bad version may seem to run for some seconds, so that a push watches it longer."""
     per_node: ClassVar[tuple[str, ...]] = ()
     """The keys that may differ between nodes. They are neither pushed nor compared."""
 
