@@ -77,6 +77,8 @@ def accept(setup: Setup, paths: Sequence[str], *, shared: bool, accept_loss: boo
     for each in new:
         with suppress(OSError):  # A share may have no attributes.
             directories.remove_older_attributes(each.path, token)
+    if show_data({"directories": [each.path for each in places], "changed": bool(new)}):
+        return
     for each in places:
         what = "is a share" if each.is_shared else f"is on {node_id}"
         line(f"{each.path} {what}{'' if each in new else ', as before'}.")

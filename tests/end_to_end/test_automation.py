@@ -222,6 +222,13 @@ def give_access(run, machine: ManualMachine) -> None:
     assert run("tunnel replace-key --resume --yes")["public_key"] == new_key
 
 
+def hold_data(run, machine: ManualMachine) -> None:
+    machine.type("mkdir /run/home/uploads")
+    assert run("data accept --shared /run/home/uploads")["changed"]
+    assert not run("data accept --shared /run/home/uploads")["changed"]
+    assert "/run/home/uploads" in str(run("data list"))
+
+
 def back_up(run, machine: ManualMachine) -> None:
     identity = Identity.generate()
     machine.install("/run/home/identity", str(identity), 0o600)
@@ -253,6 +260,7 @@ def test_every_command_prints_only_json(tmp_path) -> None:
         set_up_alerts(partial(script.run, first), site)
         answer_dns(partial(script.run, first))
         give_access(partial(script.run, first), first)
+        hold_data(partial(script.run, first), first)
         back_up(partial(script.run, first), first)
         change_members(script, first, second)
         second.kill()
