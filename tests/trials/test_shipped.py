@@ -158,12 +158,12 @@ def hub(site: Site, package: Path, earlier_hub: ManualHub) -> ManualHub:
     started = invocations(site)
     with watched(earlier_hub):
         upgrade(site, package)
+        first = site.machines[0]
+        edit(first, "    kind: command\n", "    kind: command\n    accept_local_data: []\n")
+        at_leisure(lambda: first.succeeds(PUSH), "all nodes know the key that status asks for")
     assert not started & invocations(site), "a daemon or a guard of the earlier package still runs"
     causes = [cause for term, cause in elections(site).items() if term not in before]
     assert ["transferred the leadership" in cause for cause in causes] == [True], causes
-    first = site.machines[0]
-    edit(first, "    kind: command\n", "    kind: command\n    accept_local_data: []\n")
-    at_leisure(lambda: first.succeeds(PUSH), "all nodes know the key that status asks for")
     return earlier_hub
 
 
