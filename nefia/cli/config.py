@@ -551,7 +551,10 @@ def _require_equal_files(checked: PushChecked) -> None:
         cure = "name it in the service's files:, or copy it yourself"
         if images := [each for each in paths if each.startswith(IMAGE)]:
             paths = images
-            cure = "pull it on each server, or copy it from one with docker save and docker load"
+            cure = (
+                "if a server has built it, copy it from there with docker save and docker load; "
+                "otherwise pull it on each server"
+            )
         raise Conflict(
             f"the servers have different versions of {printable(listed(paths))}, and a push does "
             "not copy that, so a failover would use another version",

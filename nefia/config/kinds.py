@@ -7,7 +7,7 @@ They ask `kind_of`, and have no case for each kind themselves.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import assert_never
@@ -81,6 +81,8 @@ class ConfigKind:
     service. A daemon must start without that program, so only the commands ask."""
     images: Callable[[], Iterable[tuple[str, object]]] = tuple
     """Yields each container image that is here, with a value that is equal for equal images."""
+    unbuilt: Callable[[Collection[str]], Iterable[str]] = lambda changed: ()
+    """Yields a sentence for each image that is older than its sources among the given paths."""
     programs: Iterable[str] = ()
     """The programs that nefia runs for it, and that may be installed later."""
     problems: Callable[[], Iterable[str]] = tuple
@@ -149,6 +151,7 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
                 root_only_files={"file": tuple(map(Path, service.own_files))},
                 obstacles=partial(compose.obstacles, service),
                 images=partial(compose.images, service),
+                unbuilt=partial(compose.unbuilt, service),
                 data_directory=partial(compose.data_directory, service),
             )
         case ReactorConfig():

@@ -292,7 +292,7 @@ def test_a_remedy_reaches_docker_as_it_was_meant(directory, part, network):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(engine, "_request", lambda *_: None)
         patch.setattr(engine, "info", engine.Info)
-        remedies = [each.partition("lacks; run ")[2] for each in lacks.lacks_of(SHOP, project)]
+        remedies = [each.partition(" run ")[2] for each in lacks.lacks_of(SHOP, project)]
     script = "docker() { printf '%s\\n' \"$@\"; }\n" + "\n".join(remedies)
     words = subprocess.run(["sh", "-c", script], capture_output=True, text=True).stdout.split("\n")
 

@@ -11,7 +11,7 @@ import pytest
 from nefia.config.files.sets import Entry, FileSet
 from nefia.config.parsing.services_block import services_in, with_services_of
 from nefia.config.push.bundle import Bundle, Origin
-from nefia.config.push.changes import describe
+from nefia.config.push.changes import _redacted, describe
 from nefia.config.push.plan import PushPlan
 from nefia.config.service_files import File
 
@@ -90,3 +90,15 @@ def test_a_relative_path_equals_the_absolute_one_that_join_writes():
 def test_a_tab_is_shown_as_spaces():
     old, new = (PushPlan("", {Path("/a"): File(it, 0o644)}) for it in (b"", b"\tlog\tglobal\n"))
     assert describe(old, new)[1:] == ["  +     log    global"]
+
+
+@pytest.mark.parametrize(
+    ("line", "shown"),
+    [
+        ('echo "$REDIS_PASSWORD $(cat /run/a)"', 'echo "$REDIS_PASSWORD $(cat /run/a)"'),
+        ("set $password hunter2", "set $password (hidden)"),
+        ("requirepass $(hunter2", "requirepass (hidden)"),
+    ],
+)
+def test_a_shells_command_is_not_taken_for_a_password(line, shown):
+    assert _redacted(line) == shown

@@ -290,7 +290,9 @@ DEBIAN = (
         "test_life test_projects test_leftovers test_batches",
         sample="first_push or deployment or local_data",
     ),
-    *compose_trials("compose-care", "test_files test_care", sample="what_the_files_say"),
+    *compose_trials(
+        "compose-care", "test_files test_care test_builds", sample="what_the_files_say"
+    ),
     trial(
         "machines-push",
         scenarios("writer", "push", "files", "secrets"),

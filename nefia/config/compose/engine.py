@@ -69,9 +69,14 @@ class ImageConfig(Struct, rename="pascal"):
     healthcheck: ImageHealthCheck | None = None
 
 
+class ImageMetadata(Struct, rename="pascal"):
+    last_tag_time: str = ""
+
+
 class Image(Struct, rename="pascal"):
     architecture: str = ""
     created: str = ""
+    metadata: ImageMetadata = field(default_factory=ImageMetadata)
     config: ImageConfig | None = None
     root_fs: dict[str, object] | None = field(default=None, name="RootFS")
 

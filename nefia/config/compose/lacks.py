@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from pathlib import PurePath
 
 from nefia.config.compose import engine
+from nefia.config.compose.builds import how_to_build
 from nefia.config.compose.project import Part, Project
 from nefia.config.schema.compose import ComposeConfig
 from nefia.config.validation.hidden_homes import HIDDEN_FROM_DAEMON
@@ -50,11 +51,10 @@ def _images(service: ComposeConfig, project: Project) -> Iterator[tuple[str, str
             continue
         remedy = _run("docker", "pull", image)
         if image in builders:
-            files = [word for file in project.files for word in ("-f", file)]
-            remedy = _run("docker", "compose", *files, "build", builders[image])
-            if service.env:  # Its values may be secrets.
-                remedy = f"export the variables of the service's env, and {remedy}"
-        yield f"the image {image}", remedy
+            remedy = how_to_build(service, project, builders[image])
+        # Each build gives another image, and a push refuses servers whose images differ.
+        copying = "if another server has built it, copy it with docker save and docker load"
+        yield f"the image {image}", f"{copying}; otherwise {remedy}"
 
 
 def _networks(project: Project) -> Iterator[tuple[str, str]]:

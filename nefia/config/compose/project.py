@@ -89,6 +89,8 @@ class Logging(Struct):
 
 class Build(Struct):
     context: str = ""
+    dockerfile: str = "Dockerfile"
+    additional_contexts: dict[str, str] = msgspec.field(default_factory=dict)
 
 
 class Part(Struct):

@@ -163,6 +163,12 @@ class FileSet(msgspec.Struct, frozen=True):
         return parents
 
 
+def contents_of(sets: Iterable[FileSet]) -> dict[str, bytes]:
+    """Return the content of each regular file by its path."""
+    entries = (pair for each in sets for pair in each.entries.items())
+    return {path: entry.content for path, entry in entries if entry.kind == "file"}
+
+
 def is_copied_with(top: str, name: str) -> bool:
     """Return whether the entry `name` belongs to `top`, which is a path of `files:`."""
     return Path(name).is_relative_to(top) and BYTECODE not in Path(name).relative_to(top).parts

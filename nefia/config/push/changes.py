@@ -46,7 +46,9 @@ _SECRETS = (
     re.compile(
         r"((?:private.?key|preshared.?key|api.?key|token|secret|passw(?:or)?d|authorization"
         r"|passphrase|requirepass|masterauth|auth_pass|\bpsk)"
-        r"""["']?(?:\s*[=:]\s*|", "|\s+)(?:bearer |basic )?)(?:"[^"]*"|'[^']*'|[^\s"]+)""",
+        r"""["']?(?:\s*[=:]\s*|", "|\s+)(?:bearer |basic )?)"""
+        r"(?!\$\([a-z]+ )"  # A shell's command, such as `$(cat FILE)`, is no value.
+        r"""(?:"[^"]*"|'[^']*'|[^\s"]+)""",
         re.IGNORECASE,
     ),
     re.compile(  # A variable such as SECRET_KEY or DB_PASS.

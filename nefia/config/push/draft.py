@@ -18,6 +18,8 @@ from nefia.base.feature_levels import (
 )
 from nefia.base.text import format_size, listed
 from nefia.config.data_places import Place, places_of
+from nefia.config.files.sets import contents_of
+from nefia.config.kinds import kind_of
 from nefia.config.loader import load
 from nefia.config.push import bundle
 from nefia.config.push.bundle import Bundle, Origin, digest_of
@@ -75,6 +77,7 @@ def draft(
         places = places_of(config.services)
         if before and not source.force:
             _require_still_copied(config, before)
+            _require_built(config, before, Bundle.decode(data))
     if digest_of(data) != digest:
         raise Conflict(
             "the files that this command has signed differ from those that the daemon reads "
@@ -145,3 +148,19 @@ def _require_still_copied(config: Config, before: PushPlan) -> None:
                 "program, so the other nodes would keep their old copy",
                 hint="name it in the service's files:, or add --force and copy it yourself",
             )
+
+
+def _require_built(config: Config, before: PushPlan, coming: Bundle) -> None:
+    """Raise Conflict if the push changes the sources of an image that has not been built since."""
+    was = contents_of(before.file_sets)
+    now = contents_of(coming.file_sets)
+    changed = [path for path, content in now.items() if was.get(path) != content]
+    changed += [path for path in was if path not in now and not os.path.lexists(path)]
+    names = {each.get("name") for each in before.services()}
+    kinds = [kind_of(each) for each in config.services if each.name in names]
+    if stale := [sentence for kind in kinds for sentence in kind.unbuilt(changed)]:
+        copying = "Then copy the image to the other servers with docker save and docker load"
+        raise Conflict(
+            "\n".join([*stale, copying]),
+            hint="if the image has the change already, add --force",
+        )

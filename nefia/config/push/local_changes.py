@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
+from nefia.config.files.sets import contents_of
 from nefia.config.push.plan import PushPlan
 
 
@@ -25,9 +26,9 @@ def deleted(
     `base` is that push, or before the first one, what the daemon has loaded. A directory that is
     newly listed counts only on the leader, since a standby has only its package's files there.
     """
-    was = _set_files(pushed) if pushed else {}
+    was = contents_of(pushed.file_sets) if pushed else {}
     stays = {path for each in coming.file_sets for path in each.entries}
-    for path, content in _set_files(present).items():
+    for path, content in contents_of(present.file_sets).items():
         is_deleted = path not in stays and _is_in_directory(coming, path)
         if is_deleted and was.get(path) != content and (is_leader or _is_in_directory(base, path)):
             yield path
@@ -58,13 +59,10 @@ def _is_in_directory(plan: PushPlan, path: str) -> bool:
     return any(Path(top) in Path(path).parents for top in tops)
 
 
-def _set_files(plan: PushPlan) -> dict[str, bytes]:
-    entries = (pair for each in plan.file_sets for pair in each.entries.items())
-    return {path: entry.content for path, entry in entries if entry.kind == "file"}
-
-
 def _all_files(plan: PushPlan) -> dict[str, bytes]:
-    return _set_files(plan) | {str(path): file.content for path, file in plan.files.items()}
+    return contents_of(plan.file_sets) | {
+        str(path): file.content for path, file in plan.files.items()
+    }
 
 
 def _services(plan: PushPlan) -> dict[str, object]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 
 from nefia.api.remarks.remark import KeyMissing
@@ -49,6 +49,12 @@ def images(service: ComposeConfig) -> Iterator[tuple[str, object]]:
     from nefia.config.compose.checks import image_digests
 
     return image_digests(service)
+
+
+def unbuilt(service: ComposeConfig, changed: Collection[str]) -> Iterator[str]:
+    from nefia.config.compose import builds
+
+    return builds.unbuilt(service, changed)
 
 
 def missing_keys(service: ComposeConfig) -> Iterator[KeyMissing]:
