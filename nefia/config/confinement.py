@@ -12,6 +12,7 @@ confined unless one of these holds:
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable, Iterator
 
 from attrs import evolve
@@ -26,6 +27,12 @@ from nefia.linux import landlock
 
 DEVELOPMENT_MARK = "development"
 """`nefia dev` puts a file of this name into the state directory of each of its nodes."""
+_REFUSED_WRITE = re.compile(
+    r"permission|denied|EACCES|EROFS|EXDEV|cross-device|read.?only|\bwrit"
+    r"|(unable to|not|n't) (open|create)",
+    re.IGNORECASE,
+)
+"""Landlock answers with EACCES or EXDEV. SQLite and others put that into their own words."""
 
 
 def with_development_mark(config: Config) -> Config:
@@ -45,9 +52,9 @@ def is_confined(command: CommandConfig) -> bool:
     return not landlock.why_unavailable()
 
 
-def failure_hint(command: CommandConfig) -> str:
-    """Return a clause for each error, since a program may report a refused write in any way."""
-    if not is_confined(command):
+def failure_hint(command: CommandConfig, error: str) -> str:
+    """Return a clause for an error that may come from a refused write, or ""."""
+    if not (_REFUSED_WRITE.search(error) and is_confined(command)):
         return ""
     return "; if a write was refused, name its directory in data, shared_data or accept_local_data"
 

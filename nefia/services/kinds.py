@@ -72,8 +72,8 @@ class Kind:
     """A command that has to succeed once during its start, before its health checks."""
     before_start_seconds: float = 0.0
     """How long its start may take before `start_timeout` begins."""
-    failure_hint: str = ""
-    """A clause that ends each of its errors."""
+    failure_hint: Callable[[str], str] = lambda error: ""
+    """Returns a clause with which to end one of its errors, or ""."""
     obstacle: Callable[[AddressMonitor], str] = lambda monitor: ""
     """Returns why this machine's interfaces keep it from starting now, or ""."""
     watch: Callable[[AddressMonitor], Awaitable[str]] | None = None
@@ -111,7 +111,7 @@ def kind_of(config: Supervisable) -> Kind:
                 guarded=partial(service, config),
                 ready=config.ready,
                 before_start_seconds=config.before_start_timeout if config.before_start else 0.0,
-                failure_hint=failure_hint(config),
+                failure_hint=partial(failure_hint, config),
             )
         case HookConfig():
             return Kind(

@@ -242,7 +242,7 @@ class Supervisor:
         return self._fail(each, failure.message, stop_reason="it has failed")
 
     def _fail(self, each: Supervised, error: str, *, stop_reason: str) -> Event:
-        error += kind_of(each.service.config).failure_hint
+        error += kind_of(each.service.config).failure_hint(error)
         each.error = error
         each.failures += 1
         each.has_failed = True

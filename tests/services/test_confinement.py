@@ -93,9 +93,21 @@ async def test_only_a_directory_that_may_be_lost_is_made(tmp_path, lasting):
 
 
 @needs_landlock
-def test_only_a_confined_commands_error_names_the_keys():
-    assert "data, shared_data or accept_local_data" in kind_of(saying("")).failure_hint
-    assert kind_of(saying("", origin=Origin.CARRIED_OVER)).failure_hint == ""
+@pytest.mark.parametrize(
+    "error",
+    [
+        "PermissionError: [Errno 13] Permission denied: 'uploads/a'",
+        "sqlite3.OperationalError: unable to open database file",
+        "attempt to write a readonly database",
+        "Error: EACCES, mkdir '/var/lib/shop'",
+        "OSError: [Errno 18] Invalid cross-device link",
+    ],
+)
+def test_only_a_confined_commands_refused_write_names_the_keys(error):
+    hint = kind_of(saying("")).failure_hint
+    assert "data, shared_data or accept_local_data" in hint(error)
+    assert hint("exit code 1: ModuleNotFoundError: No module named 'stripe'") == ""
+    assert kind_of(saying("", origin=Origin.CARRIED_OVER)).failure_hint(error) == ""
 
 
 def test_sqlite_of_a_confined_command_does_not_blame_the_unit():
