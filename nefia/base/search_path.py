@@ -48,6 +48,16 @@ class SearchPath:
         """Return the path of the program, or None if no candidate can be executed. Blocks."""
         return next(self.find_all(word), None)
 
+    def script(self, interpreter: str, word: str) -> str:
+        """Return the word, or the path at which this interpreter finds such a script. Blocks.
+
+        bash and ksh search the PATH for one that is not in their working directory.
+        """
+        searches = os.path.basename(interpreter) in ("bash", "ksh") and "/" not in word
+        if searches and not os.path.exists(self.located(word)):
+            return next(filter(os.path.isfile, self.candidates(word)), word)
+        return word
+
 
 def _is_executable(path: str) -> bool:
     return os.path.isfile(path) and os.access(path, os.X_OK)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import subprocess
 import sys
 from pathlib import Path
 
@@ -12,6 +13,7 @@ import trio
 
 from nefia.base.clock import TrioNodeClock
 from nefia.config.schema.services import CommandConfig, WireguardConfig
+from nefia.config.validation.programs import programs_run_by
 from nefia.services import links
 from nefia.services.checks import client, health
 from nefia.services.checks.client import Checks
@@ -157,6 +159,22 @@ def test_a_node_that_lacks_a_program_or_a_script_is_ineligible() -> None:
     assert why("/no/app") == "/no/app, which run of app needs, cannot be run"
     assert why("sh", "-e", "/no/app.sh") == "/no/app.sh, which run of app needs, does not exist"
     assert why("sh", __file__) == why("sh", "-c", "/not/yet") == why("env", "/not/yet") == ""
+
+
+def test_bash_finds_a_script_in_the_path(tmp_path: Path) -> None:
+    (tmp_path / "job.sh").write_text("true")
+    env = {"PATH": f"{tmp_path}:/usr/bin:/bin"}
+    subprocess.run(["bash", "job.sh"], env=env, cwd="/", check=True)
+
+    def service(*run: str) -> CommandConfig:
+        return CommandConfig(name="app", run=run, env=tuple(env.items()), directory="/")
+
+    assert why_unreadable([service("bash", "job.sh")]) == ""
+    assert why_unreadable([service("bash", "other.sh")]).endswith("does not exist")
+    assert why_unreadable([service("sh", "job.sh")]).endswith("does not exist")
+    # The checks of owners and of drift see the same script.
+    programs = programs_run_by(service("bash", "job.sh"))
+    assert str(tmp_path / "job.sh") in [each.path() for each in programs]
 
 
 def test_an_interpreter_that_finds_its_script_by_itself_leaves_a_node_eligible(

@@ -127,7 +127,7 @@ def _programs(line: CommandLine, search: SearchPath) -> Iterator[str]:
         yield from _programs(_wrapped_command(arguments, WRAPPERS[name], search), search)
     for interpreter in INTERPRETERS:
         if interpreter.fullmatch(name):
-            yield from _interpreted(interpreter, arguments, search)
+            yield from _interpreted(name, interpreter, arguments, search)
     # Any other argument that is an executable file may be run too.
     yield from (each for each in arguments if os.path.isabs(each) and search.find(each))
 
@@ -145,7 +145,7 @@ def _wrapped_command(arguments: CommandLine, operands: int, search: SearchPath) 
 
 
 def _interpreted(
-    interpreter: re.Pattern[str], arguments: CommandLine, search: SearchPath
+    name: str, interpreter: re.Pattern[str], arguments: CommandLine, search: SearchPath
 ) -> Iterator[str]:
     """Yield an interpreter's script file, or the programs in its inline shell script."""
     no_script, value_follows = INTERPRETERS[interpreter]
@@ -159,7 +159,8 @@ def _interpreted(
         if each in value_follows:
             next(words, "")
         elif not each.startswith(("-", "+")):
-            yield each if "/" in each else f"./{each}"
+            script = search.script(name, each)
+            yield script if "/" in script else f"./{script}"
             return
 
 

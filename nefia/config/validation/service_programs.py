@@ -76,7 +76,7 @@ def _missing_for(
                 why = next(filter(None, map(why_hidden, search.candidates(line[0]))), "")
             yield f"{line[0]}, {needs}, cannot be run{why}"
         elif script := _script_of(line):
-            path = search.located(script)
+            path = search.located(search.script(line[0], script))
             if not (is_expected(path) or os.path.exists(path)):
                 yield f"{path}, {needs}, {_absence_of(path)}"
 
