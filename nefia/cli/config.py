@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
@@ -52,12 +52,12 @@ PUSH_SECONDS = 150.0
 """The time limit for the daemon's answer. It exceeds the limits of all steps of a push."""
 CALM_SECONDS = 2.0
 """After a push, the services are watched until all of them have run for this long."""
-PROJECT_CALM_SECONDS = 10.0
-"""The same with a Compose project. A container runs before its program has read its settings, and
-one that keeps restarting counts as failed only after some seconds."""
+PROBATION_SECONDS = 10.0
+"""A restarted service that `fails_late` is watched until this long after its start. A program runs
+before it has loaded its code, and a container that keeps restarting takes seconds to fail."""
 WATCH_SECONDS = 15.0
 """After this long, the command no longer waits for services that start slowly. It always awaits a
-project's start, and a `before_start`."""
+`before_start`, and the start of a service that `fails_late`."""
 POLL_SECONDS = 0.1
 STATUS_SECONDS = 3.0
 """How long a check waits for the daemon, without which it works too."""
@@ -346,8 +346,10 @@ class SignedPush:
 
     def commit(self, version: int, remark: str) -> Answer[Pushed]:
         """Install the bundle, and watch whether the services still run."""
+        pushed_at = time.monotonic()
         answer = self.install(version, remark)
-        _watch_services(self._setup)
+        services = config_history.load_leniently(self._setup).services  # A rollback brings others.
+        _watch_services(self._setup, [each.name for each in services if each.fails_late], pushed_at)
         return answer
 
     def install(self, version: int, remark: str) -> Answer[Pushed]:
@@ -387,49 +389,50 @@ def _in_force(pushed: Pushed) -> str:
     return f"Version {pushed.version} is in force on {', '.join(pushed.installed)}"
 
 
-def _watch_services(setup: Setup) -> None:
+def _watch_services(setup: Setup, fail_late: Iterable[str], pushed_at: float) -> None:
     """Wait until the leader's services have run for a moment. Raises ServiceFailed if one fails."""
-    began = calm_since = time.monotonic()
+    began = time.monotonic()
+    until = began + CALM_SECONDS
     awaited = ""
-    calm_seconds = CALM_SECONDS
-    while (now := time.monotonic()) < calm_since + calm_seconds:
+    on_probation = set(fail_late)
+    while (now := time.monotonic()) < until:
         try:
             listed = setup.call(ServiceList())
         except NefiaError as error:
             note(f"Could not check whether the services run after the push: {error.message}.")
             return
         unsettled = [s for s in listed.services if s.wanted and s.state != "running"]
-        failing = [s for s in unsettled if s.failures and not s.awaits_jobs]
-        failed = [f"{s.name}: {s.error}" for s in failing]
-        if failed:
-            raise ServiceFailed(
-                f"on the leader {listed.node_id}, a service fails: {'; '.join(failed)}",
-                changed=True,
-                hint=f"read nefia service logs {failing[0].name}. Then fix it and push again, or "
-                "run nefia config rollback. Unless it is the portal, later services may wait for "
-                "it, and on_failure may move all services to another node",
-            )
+        _require_none_failing(listed.node_id, unsettled)
         if preparing := [s for s in unsettled if s.waits_for == BEFORE_START_RUNS]:
             if preparing[0].name != awaited:
                 awaited = preparing[0].name
                 note(f"Waiting for before_start of {awaited}. Ctrl-C does not stop it.")
             began = now  # The push must report a migration that fails late.
-        projects = [s for s in listed.services if s.wanted and _fails_late(s.kind)]
-        calm_seconds = PROJECT_CALM_SECONDS if projects else CALM_SECONDS
-        if any(s.state in ("stopping", "starting") and not s.awaits_jobs for s in projects):
-            began = now  # Its own timeouts end that.
+        for each in (s for s in listed.services if s.wanted and s.name in on_probation):
+            began_at = now - each.since_ms / 1000
+            if each.state == "running" and began_at > pushed_at:
+                until = max(until, began_at + PROBATION_SECONDS)
+                on_probation.remove(each.name)  # A worker may start again after each batch.
+            elif each.state in ("stopping", "starting") and not each.awaits_jobs:
+                began = now  # Its own timeouts end that.
         if unsettled and now > began + WATCH_SECONDS:
             _note_waits(unsettled)
             return
         if unsettled:
-            calm_since = now
+            until = max(until, now + CALM_SECONDS)
         time.sleep(POLL_SECONDS)
 
 
-def _fails_late(kind: str) -> bool:
-    from nefia.config.schema.services import KINDS
-
-    return kind in KINDS and KINDS[kind].fails_late
+def _require_none_failing(leader: str, unsettled: list[ServiceStatus]) -> None:
+    if failing := [each for each in unsettled if each.failures and not each.awaits_jobs]:
+        errors = "; ".join(f"{each.name}: {each.error}" for each in failing)
+        raise ServiceFailed(
+            f"on the leader {leader}, a service fails: {errors}",
+            changed=True,
+            hint=f"read nefia service logs {failing[0].name}. Then fix it and push again, or "
+            "run nefia config rollback. Unless it is the portal, later services may wait for "
+            "it, and on_failure may move all services to another node",
+        )
 
 
 def _note_waits(unsettled: list[ServiceStatus]) -> None:

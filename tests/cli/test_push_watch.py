@@ -7,6 +7,9 @@ import pytest
 from nefia.api.cluster import Services
 from nefia.base.errors import ServiceFailed
 from nefia.cli import config
+from nefia.config.schema.compose import ComposeConfig
+from nefia.config.schema.services import AddressConfig, CommandConfig
+from nefia.config.schema.systemd import SystemdConfig
 from tests.admin.statuses import failed
 
 
@@ -24,21 +27,64 @@ from tests.admin.statuses import failed
 def test_it_says_what_a_service_waits_for(monkeypatch, capsys, wait, said):
     monkeypatch.setattr(config, "WATCH_SECONDS", -1)
     listed = Services(node_id="node-1", services=[failed(error=None, failures=0, **wait)])
-    config._watch_services(SimpleNamespace(call=lambda request: listed))
+    config._watch_services(SimpleNamespace(call=lambda request: listed), (), 0)
     assert capsys.readouterr().err == f"{said}\n"
 
 
-@pytest.mark.parametrize(("state", "seconds"), [("starting", 100), ("running", 7)])
-def test_a_project_that_fails_late_fails_the_push(monkeypatch, state, seconds):
+@pytest.fixture
+def watch(monkeypatch):
+    """Watch one service, whose status `at` gives for each time. Return how long that has taken."""
     clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
     clock.sleep = lambda pause: setattr(clock, "now", clock.now + pause)
     monkeypatch.setattr(config, "time", clock)
 
-    def call(request):
-        project = failed(kind="compose", state="waiting", error="nginx has exited", failures=1)
-        if clock.now < seconds:
-            project = failed(kind="compose", state=state, error=None, failures=0)
-        return Services(node_id="node-1", services=[project])
+    def watched(at, fail_late=("vpn",)):
+        def call(request):
+            assert clock.now < 200, "the watch does not end"
+            return Services(node_id="node-1", services=[at(clock.now)])
 
-    with pytest.raises(ServiceFailed, match="nginx has exited"):
-        config._watch_services(SimpleNamespace(call=call))
+        config._watch_services(SimpleNamespace(call=call), fail_late, pushed_at=-1)
+        return round(clock.now)
+
+    return watched
+
+
+def sound(state, seconds):
+    return failed(state=state, since_ms=int(1000 * seconds), error=None, failures=0)
+
+
+@pytest.mark.parametrize(("state", "seconds"), [("starting", 100), ("running", 7)])
+def test_a_service_that_fails_late_fails_the_push(watch, state, seconds):
+    crashed = failed(state="waiting", error="No module named 'stripe'", failures=1)
+    with pytest.raises(ServiceFailed, match="stripe"):
+        watch(lambda now: sound(state, now) if now < seconds else crashed)
+
+
+def test_a_restarted_service_is_watched_for_ten_seconds(watch):
+    assert watch(lambda now: sound("running", now)) == 10
+
+
+def test_a_service_that_the_push_has_left_running_is_not(watch):
+    assert watch(lambda now: sound("running", now + 3)) == 2
+
+
+def test_one_that_restarts_only_in_its_turn_is(watch):
+    assert watch(lambda now: sound("running", 60 + now if now < 1 else now - 1)) == 11
+
+
+def test_one_that_has_passed_its_check_is_not(watch):
+    assert watch(lambda now: sound("running", now), fail_late=()) == 2
+
+
+def test_the_watch_of_a_worker_with_short_batches_ends(watch):
+    assert watch(lambda now: sound("running" if now % 2 < 1 else "starting", now % 1)) == 15
+
+
+def test_the_services_that_fail_late():
+    assert CommandConfig(name="a", run=("a",)).fails_late
+    assert SystemdConfig(name="a", unit="a.service").fails_late
+    assert ComposeConfig(name="a", file="/a.yaml", check_tcp="127.0.0.1:80").fails_late
+    assert not CommandConfig(name="a", run=("a",), ready=("b",)).fails_late
+    assert not CommandConfig(name="a", run=("a",), check_tcp="127.0.0.1:80").fails_late
+    assert not SystemdConfig(name="a", unit="a.service", check=("b",)).fails_late
+    assert not AddressConfig(name="a", address="192.0.2.1/24").fails_late

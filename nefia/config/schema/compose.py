@@ -70,8 +70,6 @@ class ComposeConfig(ServiceBase):
     """A Docker Compose project. Its containers can start only on the leader, and are killed when
     the lease ends."""
 
-    fails_late = True
-
     kind: str = kind_of(KIND)
     file: str = field(
         metadata=described(
@@ -116,6 +114,10 @@ class ComposeConfig(ServiceBase):
     finishes_jobs: bool = finishes_jobs_key()
     queues: tuple[str, ...] = queues_key()
     keys: tuple[str, ...] = keys_key()
+
+    @property
+    def fails_late(self) -> bool:
+        return True  # A check says nothing about the other containers.
 
     @property
     def is_worker(self) -> bool:

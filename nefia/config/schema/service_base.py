@@ -121,8 +121,6 @@ class ServiceBase:
     is_vital: ClassVar[bool] = True
     """If False, the service starts last and stops first, and its failures affect no other service.
     """
-    fails_late: ClassVar[bool] = False
-    """True if a bad version may seem to run for some seconds, so that a push watches it longer."""
     per_node: ClassVar[tuple[str, ...]] = ()
     """The keys that may differ between nodes. They are neither pushed nor compared."""
 
@@ -257,6 +255,11 @@ class ServiceBase:
     @property
     def has_check(self) -> bool:
         return bool(self.check or self.check_tcp or self.check_http)
+
+    @property
+    def fails_late(self) -> bool:
+        """True if a bad version may seem to run for some seconds, so that a push watches longer."""
+        return False
 
     @property
     def has_can_run(self) -> bool:
