@@ -53,4 +53,6 @@ def how_to_turn_on(sysctls: Sequence[str]) -> str:
         return step
     if all(each in PREPARED_SYSCTLS for each in sysctls):
         return "run scripts/prepare-host on the host"
+    if all(each in (*PREPARED_SYSCTLS, "net.ipv6.conf.all.forwarding") for each in sysctls):
+        return "run scripts/prepare-host --ipv6 on the host"
     return f"{step} on the host"

@@ -45,7 +45,8 @@ def test_the_volume_is_where_the_compose_file_mounts_it():
     ("sysctl", "step"),
     [
         ("net.ipv4.ip_forward", "run scripts/prepare-host on the host"),
-        ("net.ipv6.conf.all.forwarding", "set net.ipv6.conf.all.forwarding to 1 on the host"),
+        ("net.ipv6.conf.all.forwarding", "run scripts/prepare-host --ipv6 on the host"),
+        ("net.ipv4.conf.eth0.forwarding", "set net.ipv4.conf.eth0.forwarding to 1 on the host"),
     ],
 )
 def test_a_warning_about_the_kernel_names_the_step_on_the_host(monkeypatch, sysctl, step):

@@ -129,16 +129,51 @@ def test_a_router_goes_on_routing(office):
     assert reached_from(guest) == [SERVER]
 
 
+def keep_etc_private(office: Office) -> None:
+    office.hub.shell(
+        "mkdir /run/upper /run/work",
+        "mount -t overlay overlay -o lowerdir=/etc,upperdir=/run/upper,workdir=/run/work /etc",
+        "mount -t tmpfs tmpfs /etc/sysctl.d",
+    )
+
+
+def prepare_host(office: Office, *options: str) -> None:
+    """The PATH has no dockerd, as with Podman."""
+    office.hub.run("env", "PATH=/usr/bin:/bin", str(ROOT / "scripts/prepare-host"), *options)
+
+
+def test_a_containers_host_keeps_guests_out_before_the_daemon_runs_and_over_ipv6(office):
+    guest = office.attach("guests")
+    container = office.attach("podman0", is_bridge=True)
+    keep_etc_private(office)
+    prepare_host(office, "--ipv6")
+    prepare_host(office)  # as in an upgrade
+    at_leisure(lambda: reached_from(container) == [SERVER, SERVER6], "the host forwards")
+    assert reached_from(guest) == []
+
+    office.hub.shell("nft flush ruleset")
+    assert reached_from(guest) == [SERVER, SERVER6], "only the table has kept them out"
+    unit = "/etc/systemd/system/sysinit.target.wants/nefia-isolation.service"
+    office.hub.shell(f"$(sed -n s/^ExecStart=//p {unit})")
+    assert reached_from(guest) == []
+
+    office.open_gateway()
+    office.hub.shell("nft flush ruleset")
+    office.await_device()
+    at_leisure(lambda: not reached_from(guest), "the daemon has put both tables back")
+
+    prepare_host(office, "--remove")
+    assert office.hub.run("find", "/etc", "-name", "*nefia-isolation*") == ""
+
+
 @pytest.mark.parametrize("has_routed", [False, True])
 def test_a_host_that_was_prepared_for_a_container_routes_only_if_it_did(office, has_routed):
     guest = office.attach("guests")
-    office.hub.shell(
-        "mount -t tmpfs tmpfs /etc/modules-load.d",
-        f"sysctl -qw net.ipv4.ip_forward={int(has_routed)}",
-    )
-    for _ in range(2):  # An upgrade runs it again. The PATH has no dockerd, as with Podman.
-        office.hub.run("env", "PATH=/usr/bin:/bin", str(ROOT / "scripts/prepare-host"))
-    assert answers(guest, SERVER)
+    keep_etc_private(office)
+    office.hub.shell(f"sysctl -qw net.ipv4.ip_forward={int(has_routed)}")
+    for _ in range(2):  # An upgrade runs it again.
+        prepare_host(office)
+    assert answers(guest, SERVER) == has_routed
 
     office.open_gateway()
     assert answers(guest, SERVER) == has_routed

@@ -314,8 +314,8 @@ def test_a_device_of_wg_easy_keeps_its_file(company: Company, image, timeouts):
     copy, setup, clear_states, *_ = (block.text.strip() for block in blocks(WG_EASY_PAGE))
     bring_in, delete = re.findall(r"`(docker \w+ [^`]*(?:nefia:|rm -r)[^`]*)`", prose(WG_EASY_PAGE))
     for node in company.site.machines:
+        node.type(f"{page.PREPARE} --ipv6")
         page.start(node)
-        node.type("sysctl -w net.ipv6.conf.all.forwarding=1")
     for command in (*copy.splitlines()[:-1], bring_in):
         first.type(command)
     trust_pebble(company, first)

@@ -23,8 +23,8 @@ Whoever makes a link later, as Docker does, expects forwarding and brings rules 
 somebody's explicit wish too, as for a node port of k3s. A packet may leave by the link that it came
 from, since with br_netfilter the frames within a bridge pass this hook.
 
-A container cannot set the switch, so scripts/prepare-host does that on its host. The daemon then
-records the links when it starts.
+A container cannot set the switch, so scripts/prepare-host does that on its host. It also loads
+such a table at each boot, which the daemon replaces with its own when it starts.
 
 Like the switch, the record and the table stay until a reboot. All functions block.
 """
@@ -128,7 +128,7 @@ def _recorded(version: int) -> list[str]:
     try:
         text = forwarding_record(version).read_text()
     except FileNotFoundError:
-        if not (version == 4 and is_prepared()):
+        if not is_prepared(version):
             return []
         text = ""
     if not text:  # Up to 0.9.0, the record named no links either.
@@ -148,16 +148,16 @@ def _other_links() -> list[str]:
     return names
 
 
-def is_prepared() -> bool:
+def is_prepared(version: int) -> bool:
     """Return whether scripts/prepare-host turns forwarding on, for the hub alone."""
-    return (forwarding.IPV4_FORWARDING, "1") in _settings_in(SETTINGS / PREPARED)
+    return (_SWITCHES[version][0], "1") in _settings_in(SETTINGS / PREPARED)
 
 
 def _is_router(version: int) -> bool:
     """Return whether the operator turns forwarding on for each boot. The last setting counts."""
     value = ""
     for path in (*sorted(SETTINGS.glob("sysctl.d/*.conf")), SETTINGS / "sysctl.conf"):
-        if path == SETTINGS / PREPARED and is_prepared():
+        if path == SETTINGS / PREPARED and is_prepared(version):
             continue
         for name, given in _settings_in(path):
             if name in _SWITCHES[version]:

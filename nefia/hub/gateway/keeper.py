@@ -224,7 +224,7 @@ class Gateways:
 
     async def _keep_isolation(self) -> None:
         """Forwarding stays on when the hub moves, so a standby restores these tables too."""
-        if not (has_turned_forwarding_on() or isolation.is_prepared()):
+        if not (has_turned_forwarding_on() or any(map(isolation.is_prepared, isolation.FAMILIES))):
             await self._forwards.wait()
         # Without nftables, `exposure` says that the machine forwards.
         with suppress(OSError), closing(ruleset_events()) as watch:
