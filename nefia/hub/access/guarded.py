@@ -15,7 +15,7 @@ from nefia.api.hub.access_answers import GuardedGain
 from nefia.base.errors import Conflict
 from nefia.base.text import listed
 from nefia.hub.access.blocks import ALL_PORTS, Block, by_addresses, within, without
-from nefia.hub.access.questions import Difference
+from nefia.hub.access.questions import Difference, Shift, differences
 from nefia.hub.access.spans import Spans
 from nefia.hub.access.terrain import Terrain
 from nefia.hub.access.wording import Wording
@@ -81,6 +81,39 @@ def guarded_gains(
         if gain := next(gains, None):
             yield gain
             waiting.append(gains)
+
+
+def reopened(
+    terrain: Terrain, earlier: AccessPolicy, present: AccessPolicy, new: AccessPolicy
+) -> GuardedGain | None:
+    """Return a guarded address that `new` gives back to a group that had it under `earlier`."""
+    if not has_guards(present):
+        return None
+    groups = {it for policy in (earlier, present, new) for it in flatten(policy).by_group}
+    shifts = [Shift(group, group) for group in sorted({*groups, ""})]
+    vacated = Block(_vacated(earlier, present, new), ALL_PORTS)
+    closed: defaultdict[str, list[Block]] = defaultdict(list)
+    for each in differences(terrain, present, earlier, shifts):
+        if each.change == "gains":
+            closed[each.group] += without([each.block], [vacated])
+    regained = [
+        each._replace(block=part)
+        for each in differences(terrain, present, new, shifts)
+        for part in within([each.block], closed[each.group])
+    ]
+    return next(guarded_gains(terrain, present, present, regained), None)
+
+
+def _vacated(earlier: AccessPolicy, present: AccessPolicy, new: AccessPolicy) -> Spans:
+    """Return the addresses that a name leaves for one that it has not had: a server moves on."""
+    left = Spans()
+    for each in new.names:
+        had = Spans.of_networks(earlier.networks_by_name.get(each.name, ()))
+        has = Spans.of_networks(present.networks_by_name.get(each.name, ()))
+        gets = Spans.of_networks(each.networks)
+        if gets - has - had:
+            left |= has - gets
+    return left
 
 
 def require_unmoved(before: AccessPolicy, after: AccessPolicy, hint: str) -> None:

@@ -10,14 +10,18 @@ to all who reach the office. A file has seen the policy in force in two cases:
 Two exports of one policy differ in their `file_id`, so neither passes for the other. An older
 copy of one file has the same content as a revert in git, but a revert saves the file again. So the
 time at which a file was saved tells them apart.
+
+Once that copy is edited, nothing does. So a file has to be exported from the policy in force to
+reopen a guarded address that was closed last. No other revert needs that.
 """
 
 from __future__ import annotations
 
-from nefia.api.hub.access import AccessApply
+from nefia.api.hub.access import AccessApply, group_in_words
 from nefia.base.errors import Conflict
 from nefia.hub.access import edits
-from nefia.hub.access.guarded import require_unmoved
+from nefia.hub.access.guarded import reopened, require_unmoved
+from nefia.hub.access.terrain import Terrain
 from nefia.state.records import AccessPolicy, PolicyBase
 
 VERSION_DIGITS = 12
@@ -69,6 +73,20 @@ def require_seen(
         raise Conflict(f"the file lacks a later change: {deleted[0]}", hint=HOW_TO_GO_ON)
     if revived := sorted((then - now) & wanted):
         raise Conflict(f"the file has what was removed since: {revived[0]}", hint=HOW_TO_GO_ON)
+
+
+def require_still_closed(
+    file: AccessApply, base: PolicyBase, terrain: Terrain, present: AccessPolicy, new: AccessPolicy
+) -> None:
+    """Raises Conflict. Call it in a thread."""
+    if base.before_closing is None or file.based_on == version_of(present):
+        return
+    if gain := reopened(terrain, base.before_closing, present, new):
+        raise Conflict(
+            f"the file would reopen {gain.what.text} to {group_in_words(gain.group or '')}, which "
+            "an earlier change has closed, so it may be an old copy",
+            hint=f'{HOW_TO_GO_ON}, or with the line based_on: "{version_of(present)}"',
+        )
 
 
 def _entries(policy: AccessPolicy) -> set[str]:

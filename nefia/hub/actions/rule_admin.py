@@ -27,7 +27,7 @@ from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.config.tunnel.peer_names import as_stored
 from nefia.hub.access import edits, first_rules, published_names, safeguards, tables, unseen
 from nefia.hub.access.events import events_of, opened_by_policy
-from nefia.hub.access.guarded import require_unmoved
+from nefia.hub.access.guarded import reopened, require_unmoved
 from nefia.hub.access.layout import layout_of
 from nefia.hub.access.restriction import Restriction
 from nefia.hub.actions.name_servers import survey_of
@@ -40,7 +40,7 @@ from nefia.hub.peers.survey import Survey
 from nefia.hub.people import claim_mapping
 from nefia.services.interface import ServiceState
 from nefia.state.commands import SetAccess
-from nefia.state.records import AccessPolicy, TunnelAccess
+from nefia.state.records import AccessPolicy, PolicyBase, TunnelAccess
 
 PROBE_SECONDS = 3.0
 FOLLOW_SECONDS = 2.0
@@ -57,6 +57,8 @@ class Plan:
     before: AccessPolicy
     after: AccessPolicy
     effect: Effect
+    closes: bool
+    """It takes a guarded address from some group."""
 
 
 class RuleAdmin:
@@ -173,12 +175,25 @@ class RuleAdmin:
                 hint = "if the file is right, apply it once without --keep-guarded-names"
                 require_unmoved(before, after, hint)
             if not request.overwrite:
-                bases = self._node.machine.tunnels.access.bases.records
-                base = bases.get(self._hubs.tunnel(request.service).config.name)
-                unseen.require_seen(request, base, before, after)
+                unseen.require_seen(request, self._base(request.service), before, after)
             return after
 
         return await self._change(request, edit)
+
+    def _base(self, service: str) -> PolicyBase | None:
+        bases = self._node.machine.tunnels.access.bases.records
+        return bases.get(self._hubs.tunnel(service).config.name)
+
+    async def _require_still_closed(
+        self, file: api.AccessApply, survey: Survey, plan: Plan
+    ) -> None:
+        base = self._base(plan.service)
+        if base and not file.overwrite:
+            await self._hubs.in_thread(
+                lambda: unseen.require_still_closed(
+                    file, base, survey.terrain, plan.before, plan.after
+                )
+            )
 
     def _is_new_hub(self, directory: PeerDirectory) -> bool:
         service = directory.service
@@ -232,6 +247,8 @@ class RuleAdmin:
                 return await self._repeat(request, survey)
             lacks_default = isinstance(request, api.AccessAllow) and not request.default
             plan = await self.plan(survey, edit, lacks_default=lacks_default)
+            if isinstance(request, api.AccessApply):
+                await self._require_still_closed(request, survey, plan)
             command = self._command(request, plan.service, plan.before, plan.after)
             rules = await self._hubs.in_thread(lambda: survey.rules(plan.after))
             if request.dry_run:
@@ -268,7 +285,9 @@ class RuleAdmin:
                 published_names.require_unchanged(survey.directory.dns, before, after)
             safeguards.require_expectations(survey.terrain, before, after)
             published_names.require_followable(survey.directory.dns, before, after)
-            return Plan(survey.hub.service, before, after, survey.effect(before, after))
+            # The first rules close everything, so that each later grant would count as reopening.
+            closes = before.is_restricted and bool(reopened(survey.terrain, before, after, before))
+            return Plan(survey.hub.service, before, after, survey.effect(before, after), closes)
 
         plan = await self._hubs.in_thread(work)
         if plan.after.is_restricted and not before.is_restricted:
@@ -283,6 +302,8 @@ class RuleAdmin:
         history = events_of(plan.service, plan.before, plan.after)
         if opened := opened_by_policy(plan.service, plan.effect):
             history.append(opened)
+        if command.source:
+            command = replace(command, closes=plan.closes)
         await commit_with_history(self._hubs, [command], history, request_id)
         in_effect = await tunnel.sync_peers()
         if plan.before.names != plan.after.names:

@@ -424,7 +424,7 @@ class SetAccess(Command, frozen=True, tag=83):
     action = "tunnel_access_set"
     level = 8
     may_take_rights = True
-    may_differ = frozenset({"policy", "replaces", "source", "file_id", "saved_at"})
+    may_differ = frozenset({"policy", "replaces", "source", "file_id", "saved_at", "closes"})
 
     service: str
     policy: AccessPolicy
@@ -438,6 +438,8 @@ class SetAccess(Command, frozen=True, tag=83):
     """Whether `policy` is a whole file, or an edit of the one before. See `PolicyBase`."""
     file_id: Annotated[str, Since(11)] = ""
     saved_at: Annotated[int, Since(11)] = 0
+    closes: Annotated[bool, Since(11)] = False
+    """The change takes a guarded address from some group."""
 
     def check(self) -> None:
         not_empty("service", self.service)

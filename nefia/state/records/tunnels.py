@@ -346,10 +346,14 @@ class PolicyBase(TunnelRecord, frozen=True):
     `policy` is then the one that the first recorded change has found."""
     saved_at: int = 0
     """When the file that first had `policy` was saved, in Unix seconds. 0 if that is unknown."""
+    before_closing: AccessPolicy | None = None
+    """The policy before the last change of any kind that took a guarded address from a group."""
 
     def check(self) -> None:
         validation.not_empty("service", self.service)
         validation.printable("file_id", self.file_id or "")
+        if self.before_closing:
+            self.before_closing.check()
         self.policy.check()
 
 

@@ -60,13 +60,17 @@ class Access:
         old = self.bases.records.get(service)
         if old is None and len(self.bases.records) >= MAX_RESTRICTED_TUNNELS:
             return
+        if not command.source:
+            return
+        base = old or PolicyBase(service, before)
         if command.source == "file":
-            saved_at = command.saved_at
-            if old and old.saved_at and old.policy == command.policy:
-                saved_at = old.saved_at  # A fresh checkout must not outdate somebody's edit.
-            self.bases.store(PolicyBase(service, command.policy, command.file_id, saved_at))
-        elif command.source == "edit" and old is None:
-            self.bases.store(PolicyBase(service, before))
+            # A fresh checkout must not outdate somebody's edit.
+            if not base.saved_at or base.policy != command.policy:
+                base = replace(base, saved_at=command.saved_at)
+            base = replace(base, policy=command.policy, file_id=command.file_id)
+        if command.closes:
+            base = replace(base, before_closing=before)
+        self.bases.store(base)
 
     def _store(self, service: str, policy: AccessPolicy) -> None:
         """Raises TooLarge."""

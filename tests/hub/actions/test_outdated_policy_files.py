@@ -15,6 +15,8 @@ from tests.hub.actions.restoring import without_kernel  # noqa: F401
 pytestmark = pytest.mark.slow
 
 MOVED = POLICY | {"names": POLICY["names"] | {"payroll": ["10.99.0.21/32"]}}
+MOVED_AGAIN = POLICY | {"names": POLICY["names"] | {"payroll": ["10.99.0.22/32"]}}
+WIDER = POLICY | {"names": POLICY["names"] | {"payroll": ["10.99.0.20/32", "10.99.0.21/32"]}}
 LAB = {"group": "staff", "to": "10.5.0.0/24"}
 _file_ids = count()
 
@@ -84,7 +86,7 @@ async def test_one_export_does_not_undo_another_of_the_same_policy(office):
 async def test_a_file_in_git_needs_no_flag(three, is_exported):
     await three.tunnel("access_apply", policy=POLICY)
     file = await export(three) if is_exported else {}
-    for commit in (MOVED, with_rule(MOVED, LAB), POLICY):
+    for commit in (MOVED, with_rule(MOVED, LAB), MOVED, with_rule(MOVED, LAB), MOVED_AGAIN):
         assert (await three.tunnel("access_apply", **file | {"policy": commit}))["changed"]
         await three.fail_over()
 
@@ -92,11 +94,43 @@ async def test_a_file_in_git_needs_no_flag(three, is_exported):
 async def test_an_older_copy_of_a_file_is_refused_and_a_revert_is_not(office):
     await office.tunnel("access_apply", policy=POLICY)
     file = await export(office)
-    await office.tunnel("access_apply", **file | {"policy": MOVED}, saved_at=200)
+    await office.tunnel("access_apply", **file | {"policy": with_rule(POLICY, LAB)}, saved_at=200)
 
     with pytest.raises(Conflict, match="older than the one that was applied last"):
         await office.tunnel("access_apply", **file, saved_at=100)
     assert (await office.tunnel("access_apply", **file, saved_at=300))["changed"]
+
+
+@pytest.mark.parametrize("today", [MOVED, WIDER])
+@pytest.mark.parametrize("is_exported", [False, True])
+async def test_an_edited_old_copy_does_not_reopen_a_guarded_address(three, today, is_exported):
+    await three.tunnel("access_apply", policy=POLICY)
+    file = await export(three) if is_exported else {}
+    await three.tunnel("access_apply", **file | {"policy": today}, saved_at=100)
+    await three.tunnel("access_apply", **file | {"policy": with_rule(today, LAB)}, saved_at=200)
+    await three.fail_over()
+    edited = file | {"policy": with_rule(POLICY, LAB)}
+
+    with pytest.raises(Conflict, match=r"reopen 10\.99\.0\.21 .*, which an earlier") as raised:
+        await three.tunnel("access_apply", **edited, saved_at=300)
+
+    based_on = raised.value.hint.split('"')[1]
+    assert (await three.tunnel("access_apply", **edited | {"based_on": based_on}))["changed"]
+
+
+async def test_an_old_copy_does_not_undo_a_command_that_the_file_has_taken_over(office):
+    await office.tunnel("access_apply", policy=POLICY)
+    await move_payroll(office)
+    await office.tunnel("access_apply", policy=MOVED)
+
+    with pytest.raises(Conflict, match="may be an old copy"):
+        await office.tunnel("access_apply", policy=with_rule(POLICY, LAB))
+    await office.tunnel("access_apply", policy=POLICY, overwrite=True)
+
+
+async def test_a_file_gives_a_guarded_address_to_a_new_group_without_a_flag(office):
+    for commit in (POLICY, WIDER, with_rule(WIDER, {"group": "audit", "to": "payroll"})):
+        assert (await office.tunnel("access_apply", policy=commit))["changed"]
 
 
 async def test_a_nightly_checkout_does_not_outdate_the_afternoons_edit(office):
