@@ -35,6 +35,7 @@ async def _take(visit: Visit, *, assigns: bool) -> Response:
     keeping = await visit.site.ask(api.PortalAssignMany(visit.secret, with_keys, dry_run=True))
     leavers = gains.leavers_among(each.handover for each in keeping.results)
     has_answer = assigns and visit.form["leavers"] == leavers
+    in_use = [it.device for it in keeping.results if it.handover and _asks_once(it.handover)]
     with_options = tuple(
         _with_options(visit, row, asked, keeping.results[row].handover, has_answer=has_answer)
         for row, asked in enumerate(listed)
@@ -43,7 +44,8 @@ async def _take(visit: Visit, *, assigns: bool) -> Response:
     if with_options != listed:
         listed = with_options
         preview = await visit.site.ask(api.PortalAssignMany(visit.secret, listed, dry_run=True))
-    is_confirmed = has_answer and not gains.needs_answer(visit, preview.regroupings)
+    is_decided = has_answer and (not in_use or visit.form["in_use"] in ("keep", "end"))
+    is_confirmed = is_decided and not gains.needs_answer(visit, preview.regroupings)
     if is_confirmed or (assigns and await visit.is_repeat()):
         try:
             done = await visit.change(api.PortalAssignMany(visit.secret, listed))
@@ -63,8 +65,14 @@ async def _take(visit: Visit, *, assigns: bool) -> Response:
         listed=listed,
         keeping=keeping.results,
         leavers=leavers,
+        in_use=in_use,
         digest=gains.digest_of(preview.regroupings),
     )
+
+
+def _asks_once(handover: Handover) -> bool:
+    """An import leaves hundreds of such devices, so they share one question without a default."""
+    return handover.has_unknown_user and handover.keeps_key
 
 
 def _with_options(
@@ -73,6 +81,9 @@ def _with_options(
     """Add the row's checkboxes. At first the key ends, and a leaver's device loses its group."""
     if handover is None or not handover.has_former_user:
         return asked
+    if handover.has_unknown_user:
+        ends_key = has_answer and visit.form["in_use"] == "end"
+        return replace(asked, end_key=ends_key, keep_key=not ends_key)
     drops_group = handover.leaves_inactive_person
     ends_key = True
     if has_answer:

@@ -67,6 +67,8 @@ _OF_FORMS = {
     "in_file": "This device is written in the tunnel's file, which holds no owner, group or end of "
     "access. On the command line, nefia tunnel import moves it to the cluster.",
     "disabled": "An administrator has disabled a device of yours. Ask them to enable or remove it.",
+    "restricted": "An administrator has set a group or a last day for a device of yours. Ask them "
+    "to remove it, or to invite another. If it is lost, give it a new key.",
 }
 _NOT_OF_FORMS = ("signed_out", "bad_link", "used", "not_allowed", "no_such_peer")
 

@@ -53,7 +53,7 @@ def test_one_command_ends_the_open_connections_of_a_person(site: Site):
     key = laptop.run("wg", "show", "all", "public-key").split()[-1]
     office.tunnel("access", "allow", "staff", SERVER, "--default", "any")
     person("add", "Bob")
-    person("assign", "Bob", "laptop")
+    person("assign", "Bob", "laptop", "--keep-key")
     shown = person("set", "Bob", "--group", "staff", "--expires", "30d")
     assert f"may reach {SERVER}/32, in the person's group staff, until" in shown
 

@@ -67,7 +67,7 @@ def test_clients_keep_their_files_and_their_restrictions(tmp_path, version):
         node.type("nefia person add tom")
         for client in clients[1:4]:
             before = node.call("tunnel_show", name=client.public_key)["peer"]
-            node.type(f"nefia person assign tom {before['name']}")
+            node.type(f"nefia person assign tom {before['name']} --keep-key")
             after = node.call("tunnel_show", name=client.public_key)["peer"]
             assert (after["state"], after["group"]) == (before["state"], before["group"])
             assert bool(after["expires_at"]) == bool(client.expires)

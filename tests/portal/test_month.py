@@ -5,7 +5,14 @@ from __future__ import annotations
 import pytest
 
 from tests.hub.actions.payroll_policy import POLICY
-from tests.portal.visits import _without_nftables, add, end_all_access, invite, person_page  # noqa: F401
+from tests.portal.visits import (
+    _without_nftables,  # noqa: F401
+    add,
+    end_all_access,
+    hear,
+    invite,
+    person_page,
+)
 from tests.portal.web import *  # noqa: F403
 
 pytestmark = pytest.mark.slow
@@ -298,3 +305,21 @@ async def test_a_move_to_a_group_without_rules_says_so(web, admin):
     first = staff.all("input", type="checkbox")[0].attrs["name"]
     question = await admin.press(staff, "Move", group="stuff", **{first: "yes"})
     assert "The group stuff has no rules" in question.text
+
+
+@pytest.mark.parametrize("choice", ["keep", "end"])
+async def test_a_list_of_used_devices_asks_once_what_becomes_of_their_keys(web, admin, choice):
+    keys = {}
+    for name in ("one", "two"):
+        await add(web, name)
+        keys[name] = (await web.office.peer(name))["public_key"]
+        await hear(web.office, keys[name], "192.0.2.7:51820", handshake=1_000)
+    form = await admin.open("/people/assign")
+    preview = await admin.press(form, "Preview", list="one,Ivy\ntwo,Ivy")
+
+    unanswered = await admin.press(preview, "Assign devices")
+    assert "Nothing was assigned yet" in unanswered.text
+    assert "is assigned" in (await admin.press(unanswered, "Assign devices", in_use=choice)).text
+
+    for name, key in keys.items():
+        assert ((await web.office.peer(name))["public_key"] == key) == (choice == "keep")

@@ -8,8 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from nefia.hub.actions.rule_admin import RuleAdmin
-from nefia.hub.link.device import PeerStatus
-from nefia.hub.link.endpoints import EndpointRecorder
+from nefia.state.records import PeerSighting
 from tests.hub.actions.office import new_key
 
 
@@ -17,14 +16,7 @@ async def hear(office, public_key, endpoint, handshake):
     """Let the leader's hub find this handshake."""
     leader = office.cluster.up[await office.cluster.new_leader()]
     store = office.tunnels_of(leader.node)["wg0"].store
-    status = PeerStatus(
-        public_key=public_key,
-        endpoint=endpoint,
-        latest_handshake=handshake,
-        received_bytes=1,
-        sent_bytes=1,
-    )
-    await EndpointRecorder(store).update([status], {public_key, *store.sightings()}, 0)
+    await store.record([PeerSighting("wg0", public_key, endpoint, handshake)])
 
 
 @pytest.fixture(autouse=True)

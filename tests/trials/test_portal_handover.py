@@ -32,7 +32,7 @@ def test_a_leavers_file_stops_working_when_her_laptop_is_handed_on(tmp_path, tim
         for name in ("Lea", "Ivy"):
             company.nefia("person", "add", name)
         company.nefia("person", "set", "Ivy", "--group=staff")
-        company.nefia("person", "assign", "Lea", "laptop")
+        company.nefia("person", "assign", "Lea", "laptop", "--keep-key")
         until(lambda: connects(company.phone, PAYROLL, WEB), "the laptop reaches payroll")
         desk = Desk(browser, "phone")
 

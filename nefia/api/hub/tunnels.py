@@ -209,14 +209,18 @@ class Handover(Struct, frozen=True, kw_only=True):
     whenever the device's person has none."""
     is_device_inactive: bool = False
     """The device has itself expired, or is disabled."""
-    is_used_loaner: bool = False
-    """The device belonged to nobody, has an expiry and has been in use, and its `owner` does not
-    name its new person."""
+    has_connected: bool = False
+    """The device changes hands, and somebody has connected with its key."""
 
     @property
     def has_former_user(self) -> bool:
         """Somebody else may have a copy of the device's file."""
-        return self.former_person is not None or self.is_device_inactive or self.is_used_loaner
+        return self.former_person is not None or self.is_device_inactive or self.has_connected
+
+    @property
+    def has_unknown_user(self) -> bool:
+        """The device works and is in use, perhaps by its new person, as after an import."""
+        return self.has_connected and self.former_person is None and not self.is_device_inactive
 
     @property
     def leaves_inactive_person(self) -> bool:

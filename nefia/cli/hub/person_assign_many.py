@@ -13,6 +13,7 @@ import click
 from msgspec.structs import replace
 
 from nefia.api.hub import assignments as api
+from nefia.api.hub.tunnels import Handover
 from nefia.base.errors import Conflict, NefiaError
 from nefia.base.spreadsheets import read_list
 from nefia.base.text import listed
@@ -59,8 +60,8 @@ def assign_many(
     Each line of FILE has a device and a person, with a comma, a semicolon or a tab between them.
     A line without a person is skipped. If any other cannot be assigned, nothing changes.
     A device that leaves a person who is not active loses its key. One that leaves an active person
-    needs --end-key or --keep-key. These and --drop-group apply only to the devices that leave
-    another person, have expired, are disabled or are used loaners.
+    or has connected needs --end-key or --keep-key. These and --drop-group apply only to such
+    devices, and to those that have expired or are disabled.
 
     Each 200 lines are one change. If a longer list is interrupted, run the command again.
     """
@@ -68,6 +69,8 @@ def assign_many(
 
     rows = assignment_list.read(read_list(file), MAX_ROWS)
     answer = _preview(setup, rows, service)
+    if options["keep_key"]:
+        _require_one_kind(answer.results)
     if any(options.values()):
         rows = tuple(
             replace(asked, **options) if _leaves_person(it) else asked
@@ -83,6 +86,22 @@ def assign_many(
     if not answer.changed:
         note("Nothing was changed.")
     require_in_effect(setup, in_effect=answer.in_effect)
+
+
+def _require_one_kind(results: Sequence[api.AssignmentResult]) -> None:
+    """Refuse a --keep-key that most rows need, but that would also revive a leaver's key."""
+    ending = [it.device for it in results if it.handover and _is_ended_unasked(it.handover)]
+    if ending and any(it.handover and it.problem for it in results):
+        raise Conflict(
+            f"--keep-key would also keep the keys of {listed(ending)}, which are shut out now",
+            changed=False,
+            hint="assign those by a list of their own",
+        )
+
+
+def _is_ended_unasked(handover: Handover) -> bool:
+    is_shut_out = handover.leaves_inactive_person or handover.is_device_inactive
+    return is_shut_out and not handover.keeps_key
 
 
 def _parts(rows: Part) -> list[Part]:
@@ -137,7 +156,8 @@ def _report(answer: api.Assigned, *, dry_run: bool, has_options: bool) -> None:
     note_regroupings(answer.regroupings)
     for each in filter(_leaves_person, possible):
         assert each.handover is not None
-        note_handover(each.device, each.person_id or "", each.handover)
+        if not (each.handover.has_unknown_user and each.handover.keeps_key):  # an import's many
+            note_handover(each.device, each.person_id or "", each.handover)
     settled = [each.device for each in possible if not each.changes]
     if settled and has_options:
         note(

@@ -26,7 +26,7 @@ from nefia.hub.actions.together import Attempt, Plan
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.peers.peer_settings import require_in_cluster
-from nefia.hub.people import handover
+from nefia.hub.people import comparison, handover
 from nefia.hub.people.assignment_plan import (
     Planner,
     Row,
@@ -114,6 +114,10 @@ class Assigning:
         hubs = self._hubs
         level = hubs.node.replica.feature_level
         person = await find_person(hubs, asked.who) if asked.who else None
+        if person and person.identity != peer.identity:
+            record = directory.records[peer.public_key]
+            roster = Roster.of(hubs)
+            await hubs.in_thread(lambda: comparison.require_expiry(record, person, roster))
         plain = AssignDevice(
             directory.service,
             peer.public_key,

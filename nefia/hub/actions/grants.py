@@ -20,7 +20,7 @@ from nefia.api.hub.tunnels import Client
 from nefia.api.values import Duration
 from nefia.base.caller import caller_origin, describe_caller
 from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, TooLarge
-from nefia.base.text import format_instant, ip_of
+from nefia.base.text import format_instant, ip_of, listed
 from nefia.config.schema.portal import OpenIdConfig, PortalConfig
 from nefia.config.tunnel.client_file import ClientFile, require_reachable
 from nefia.config.tunnel.peer_names import as_name, as_stored, composed
@@ -30,7 +30,7 @@ from nefia.hub.hubs import Hubs, hub_of
 from nefia.hub.peers import claims, peer_settings
 from nefia.hub.peers.free_addresses import room_of
 from nefia.hub.people import comparison, namesakes
-from nefia.hub.people.listing import find_person, known_people
+from nefia.hub.people.listing import Roster, find_person, known_people
 from nefia.state.commands import AddGrant, Command, RevokeGrants, Step
 from nefia.state.limits import DAY_MS
 from nefia.state.records import Denial, Grant, GrantKind, Outcome, Person, SweepOutcome
@@ -306,6 +306,7 @@ class GrantActions:
             await self._require_own_identity(
                 invitation, "to invite them, give --person and their id"
             )
+            await self._require_no_possible_owner(invitation)
         tunnels = self._node.machine.tunnels
         person = tunnels.person(invitation.holder)
         if person.group and not who:  # A stranger of the same name would inherit it.
@@ -316,6 +317,29 @@ class GrantActions:
             )
         peer_settings.require_unbound(person, invitation.group)
         return invitation
+
+    async def _require_no_possible_owner(self, invitation: Grant) -> None:
+        """Refuse to name a new guest after a device that may be a known person's.
+
+        As a guest of its own, conny-phone would lack Conny's group, and outlive her suspension.
+        """
+        roster = Roster.of(self._hubs)
+
+        def find() -> list[Person]:
+            if roster.with_identity(invitation.holder):
+                return []
+            labels = invitation.name, invitation.owner
+            return namesakes.possible_owners(labels, roster.device_names())
+
+        if owners := await self._hubs.in_thread(find):
+            people = listed([namesakes.described(each, roster.now) for each in owners])
+            raise Conflict(
+                f"{invitation.name} may be a device of {people}",
+                changed=False,
+                hint=f"say whose it is, as with --person {owners[0].id}; for somebody new, first "
+                "run nefia person add NAME, and then give --person NAME",
+                reason="alike",
+            )
 
     async def _require_own_identity(
         self, grant: Grant, hint: str, *, among_guests: bool = False

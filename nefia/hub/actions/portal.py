@@ -182,7 +182,7 @@ class PortalActions:
             me = self._me(visit.grant, visit.portal)
             limit = me.device_limit
             access = visit.directory.registry.access.get(me.tunnel)
-            reason = visit.rules.cannot_add(visit.grant, limit, self._hubs.now())
+            reason = visit.cannot_add(limit)
             devices = [visit.device(each) for each in visit.own_devices()]
             is_unmatched = bool(me.group == UNMATCHED and access and not access.rules_of(UNMATCHED))
             return api.OwnDevices(devices, reason if limit else "not_allowed", is_unmatched)
@@ -234,8 +234,10 @@ class PortalActions:
     async def portal_remove(self, request: api.PortalRemove) -> api.Changed:
         async with self._gate.visit(request) as visit:
             peer = await visit.find(request.name)
+            changer = visit.changer(peer)
+            visit.require_removable(peer)
             asked = tunnels.TunnelRemove(peer.public_key, visit.grant.service)
-            return visit.changed(await visit.changer(peer).remove(asked))
+            return visit.changed(await changer.remove(asked))
 
 
 def _invited(grant: Grant, public_key: str) -> tunnels.TunnelAdd:

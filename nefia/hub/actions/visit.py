@@ -30,6 +30,7 @@ from nefia.hub.peers import locks
 from nefia.hub.peers.known_peer import KnownPeer, person_name
 from nefia.hub.peers.lost_keys import is_ended_key, is_lost_key
 from nefia.hub.peers.peer_directory import PeerDirectory
+from nefia.hub.people import comparison
 from nefia.hub.service import Tunnel
 from nefia.state import commands
 from nefia.state.records import Grant, GrantKind, Identity, Outcome, PeerState
@@ -83,6 +84,22 @@ class Visit:
 
     def own_devices(self) -> list[KnownPeer]:
         return [self.directory.of_record(each) for each in self.rules.devices(self.grant)]
+
+    def cannot_add(self, limit: int) -> Reason | None:
+        """Return why the visitor may not add a device of their own, or None."""
+        reason = self.rules.cannot_add(self.grant, limit, self.hubs.now())
+        if reason != "disabled" and self._restricted_keys():
+            return "restricted"
+        return reason
+
+    def require_removable(self, peer: KnownPeer) -> None:
+        """Staff could otherwise remove a restricted device, and add it again without its limits."""
+        if self.is_staff and peer.public_key in self._restricted_keys():
+            raise refusal("restricted")
+
+    def _restricted_keys(self) -> set[str]:
+        own = self.rules.devices(self.grant)
+        return {it.public_key for it in own if comparison.is_restricted(it, self.rules.tunnels)}
 
     async def find(self, wanted: str) -> KnownPeer:
         """Return the peer with this name or key. For staff, only their own devices exist."""
@@ -179,7 +196,7 @@ class Visit:
         if self.grant.public_key:  # The invitation was used, and this request is no retry.
             raise refusal("used")
         if device_limit:
-            if reason := self.rules.cannot_add(self.grant, device_limit, self.hubs.now()):
+            if reason := self.cannot_add(device_limit):
                 raise refusal(reason)
             if any(each.name == name for each in self.own_devices()):
                 raise refusal("name_taken")  # Even if it has expired, since it may be renewed.

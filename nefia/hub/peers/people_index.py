@@ -129,6 +129,10 @@ class PeopleIndex:
         return _grouped(self._live(), lambda device: device[1].owner.casefold())
 
     @cached_property
+    def by_person(self) -> dict[Identity | None, list[Device]]:
+        return _grouped(self._live(), lambda device: device[1].identity)
+
+    @cached_property
     def by_admitter(self) -> dict[Identity | None, list[Device]]:
         """The devices, by the person who has let each of them in."""
         return _grouped(self._live(), lambda device: device[1].admitted_by)

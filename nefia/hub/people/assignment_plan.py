@@ -24,7 +24,7 @@ from nefia.config.tunnel.peer_names import composed
 from nefia.hub.peers.known_peer import FILE, KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.peers.peer_settings import require_in_cluster
-from nefia.hub.people import namesakes
+from nefia.hub.people import comparison, namesakes
 from nefia.hub.people.handover import handover_of, require_decided, settling_key
 from nefia.hub.people.listing import Roster
 from nefia.hub.people.namesakes import KnownPeople
@@ -89,6 +89,7 @@ class Planner:
             self.require_allowed(peer)
             if self._counts[person.identity] >= rule.device_limit(person, validation.MAX_DEVICES):
                 raise refusal("no_room")
+            comparison.require_expiry(self.directory.records[peer.public_key], person, self.roster)
             self._counts[person.identity] += 1
             self._counts[peer.identity] -= 1
         former = self.roster.named(peer.identity).name if peer.identity else None

@@ -1,8 +1,9 @@
-"""Compares what an invitation gives with what its person's other devices have.
+"""Compares what a person's new device gets with what their other devices have.
 
 A contractor's laptop is in a narrow group and expires in a month. Both were set on the laptop, not
-on the person, so an invitation for a phone has neither limit. Such an invitation is refused
-unless it says what the phone gets.
+on the person, so her phone would have neither limit. An invitation for it is therefore refused
+unless it says what the phone gets. An assigned phone needs an expiry first, and she cannot add one
+herself.
 """
 
 from __future__ import annotations
@@ -15,7 +16,8 @@ from nefia.api.hub.access import ANY, Rule, described
 from nefia.api.hub.people import LOST
 from nefia.base.errors import Conflict
 from nefia.base.text import listed
-from nefia.state.records import Grant, GrantKind, Person, TunnelAccess, TunnelPeer
+from nefia.hub.people.listing import Roster
+from nefia.state.records import Grant, GrantKind, PeerProfile, Person, TunnelAccess, TunnelPeer
 from nefia.state.tunnels import rule
 from nefia.state.tunnels.peers import Tunnels
 from nefia.state.tunnels.people import People
@@ -68,6 +70,45 @@ def require_stated_terms(invitation: Grant, person: Person, tunnels: Tunnels, no
         )
 
 
+def require_expiry(device: TunnelPeer, person: Person, roster: Roster) -> None:
+    """Raise Conflict if an assigned device would be the only one of its person that never ends.
+
+    Call it in a thread.
+    """
+    if device.expires_ms or person.expires_ms or rule.standing(person, roster.now) != "active":
+        return
+    owned = roster.index.by_person.get(person.identity, ())
+    others = [(peer, profile) for peer, profile in owned if peer.service == device.service]
+    if others and all(_has_own_expiry(*each) for each in others):
+        names = listed(sorted(peer.name for peer, _ in others))
+        raise Conflict(
+            f"the other devices of {person.name} ({names}) have an expiry, which would not bind "
+            f"{device.name}",
+            changed=False,
+            hint="first give it one, as with nefia tunnel set DEVICE --expires 30d, or give the "
+            "person one",
+            reason="needs_expiry",
+        )
+
+
+def is_restricted(device: TunnelPeer, tunnels: Tunnels) -> bool:
+    """Tell whether an administrator has set a limit that the person's next device would lack."""
+    profile = tunnels.profiles.of(device.service, device.public_key)
+    if profile.identity is None or rule.is_routed(device):
+        return False
+    person = tunnels.person(profile.identity)
+    if _has_own_expiry(device, profile) and not 0 < person.expires_ms <= device.expires_ms:
+        return True
+    access = tunnels.access.table.records.get(device.service)
+    if access is None or person.group or not (profile.is_group_fixed and profile.group):
+        return False
+    return not covers(access, profile.group, person.claimed_group or "")
+
+
+def _has_own_expiry(peer: TunnelPeer, profile: PeerProfile) -> bool:
+    return profile.is_expiry_fixed and bool(peer.expires_ms)
+
+
 def excesses(invitation: Grant, tunnels: Tunnels, now: int) -> Iterator[str]:
     """Yield a sentence for each way in which the new device gets more than all the others."""
     new = _invited(invitation, tunnels)
@@ -93,7 +134,7 @@ def _others(invitation: Grant, tunnels: Tunnels, now: int) -> list[_Device]:
     def device(peer: TunnelPeer) -> _Device:
         profile = tunnels.profiles.of(peer.service, peer.public_key)
         group = rule.terms(peer, profile, tunnels.people.records, now).group
-        return _Device(peer.name, group, profile.is_expiry_fixed and bool(peer.expires_ms))
+        return _Device(peer.name, group, _has_own_expiry(peer, profile))
 
     who = invitation.holder
     people = People(tunnels)

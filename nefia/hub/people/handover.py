@@ -6,8 +6,8 @@ does the key of a device that has expired or is disabled, since its new person w
 
 The laptop may also change hands a day before its owner leaves. But a working device may just as
 well stay with one human, who has two entries. So the request has to say what becomes of that key.
-The same goes for a loaner: it belongs to nobody, has a last day, and has been in use. It may have
-expired for a guest, and have been renewed for its next user.
+The same goes for any other device that has connected. Its label, its expiry and its state can all
+be edited, so none of them tells who has a copy of its file.
 """
 
 from __future__ import annotations
@@ -69,14 +69,6 @@ def _ending_key(command: AssignDevice, peer: KnownPeer, directory: PeerDirectory
     return replace(command, placeholder_key=key, sealed_key=sealed)
 
 
-def _is_loaner(command: AssignDevice, peer: KnownPeer, directory: PeerDirectory) -> bool:
-    """A device whose owner label names its new person is taken to be in their hands already."""
-    if peer.identity or not command.identity or not peer.expires_ms:
-        return False
-    person = rule.person_of(command.identity, directory.registry.people)
-    return peer.owner.casefold() != (person.name or person.subject).casefold()
-
-
 def handover_of(
     command: AssignDevice,
     peer: KnownPeer,
@@ -95,14 +87,15 @@ def handover_of(
     ends_key = command.placeholder_key and (
         is_leaver or is_inactive or not command.only_leavers_key
     )
-    is_disabled = peer.identity != command.identity and peer.public_key in registry.disabled
+    moves = peer.identity != command.identity
+    is_disabled = moves and peer.public_key in registry.disabled
     return Handover(
         former_person=peer.person_name if changes_hands or is_leaver else None,
         is_former_active=changes_hands and not is_leaver,
         keeps_key=not (ends_key or is_placeholder(peer.public_key)),
         own_group=None if command.drops_group else own_group or None,
         is_device_inactive=is_inactive or is_disabled,
-        is_used_loaner=place in sighted and _is_loaner(command, peer, directory),
+        has_connected=moves and place in sighted,
     )
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Container, Mapping
 from itertools import islice
 
@@ -71,6 +71,15 @@ class Roster:
 
     def known_people(self, but: Container[Identity | None]) -> KnownPeople:
         return KnownPeople((it for it in self.everybody if it.identity not in but), self.now)
+
+    def device_names(self) -> dict[Person, list[str]]:
+        """Return everybody, with the names of their devices, of removed and invited ones too."""
+        names: defaultdict[Identity | None, list[str]] = defaultdict(list)
+        for place, profile in self.profiles.items():
+            names[profile.identity].append(self.index.peers[place].name)
+        for grant in self.index.grants.values():
+            names[grant.invitee].append(grant.name)
+        return {each: names[each.identity] for each in self.everybody}
 
     def standing(self, person: Person) -> api.Standing:
         return _standing(person, self.index.device_counts[person.identity], self.now)

@@ -11,7 +11,8 @@ from __future__ import annotations
 import re
 import unicodedata
 from collections import defaultdict
-from collections.abc import Hashable, Iterable, Iterator
+from collections.abc import Hashable, Iterable, Iterator, Mapping
+from string import digits
 from typing import NamedTuple
 
 from nefia.base.errors import Conflict
@@ -21,6 +22,11 @@ from nefia.state.tunnels import rule
 
 _APOSTROPHES = re.compile("['\N{RIGHT SINGLE QUOTATION MARK}]")
 _ADDRESS = re.compile(r"([^\s@]+)@[^\s@]+")
+_IMPERSONAL = re.compile(
+    r"(?:laptop|notebook|desktop|pc|mac|macbook|phone|iphone|mobile|android|tablet|ipad|router"
+    r"|device|guest|home|work|old|new)?\d*|."
+)
+"""The words of a device's name that say nothing about whose it is."""
 
 
 class Match(NamedTuple):
@@ -52,7 +58,7 @@ class KnownPeople:
         * Staff choose their own names, so an active person at the provider is only ever alike.
 
         Case and the signs between words make no difference. The same words in another order or
-        without accents are alike, and so are Ann Roe and ann.roe@example.com.
+        without accents are alike, and so are Ann Roe, ann.roe@example.com and ann-roe-phone.
         """
         sought = {it for text in (subject, name) if text for it in _likenesses_sought(text)}
         found = {person for it in sought for person in self._by_likeness.get(it, ())}
@@ -105,6 +111,33 @@ def _likenesses_sought(text: str) -> Iterator[Hashable]:
         yield _words(address[1])
     else:
         yield "mailbox", _words(text)
+        yield " ".join(_personal_words(text))
+
+
+def _personal_words(text: str) -> list[str]:
+    address = _ADDRESS.fullmatch(text)
+    words = _words(address[1] if address else text).split()
+    return [each for each in words if not _IMPERSONAL.fullmatch(each)]
+
+
+def possible_owners(labels: Iterable[str], people: Mapping[Person, Iterable[str]]) -> list[Person]:
+    """Return who may own a new device with this name or owner label. Call it in a thread.
+
+    `people` has the names of each person's devices. One shared word is enough: bobs-phone and bob2
+    may belong to Bob Roe, or to whoever has bob-laptop.
+    """
+    words = {word for label in labels for word in _personal_words(label)}
+    stems = {_stem(each) for word in words for each in (word, word.rstrip(digits))}
+
+    def has_stem(texts: Iterable[str]) -> bool:
+        return any(_stem(word) in stems for text in texts for word in _personal_words(text))
+
+    found = [who for who, devices in people.items() if has_stem([*_texts_of(who), *devices])]
+    return sorted(found, key=lambda person: (person.name, person.id))
+
+
+def _stem(word: str) -> str:
+    return word.removesuffix("s")
 
 
 def described(person: Person, now: int) -> str:

@@ -22,6 +22,7 @@ from nefia.base.errors import Conflict, NefiaError
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.peers.admission import admit
+from nefia.hub.peers.lost_keys import is_placeholder
 from nefia.hub.people import claim_mapping
 from nefia.node.housekeeping import MIN_ADVANCE_SECONDS
 from nefia.state.records import Identity
@@ -37,6 +38,7 @@ from tests.hub.actions.office import (
     secret_in,
 )
 from tests.hub.actions.restoring import GROUPS, TARGETS, access, restore, save
+from tests.portal.visits import hear
 from tests.state.peers import key as key_of
 
 STAFF, GUEST, HELP_DESK = ("bob", "carl"), "gina", "ada"
@@ -108,18 +110,13 @@ class PolicyFile:
     rules: set[tuple[str, str]]
 
 
-async def outcome(request, *, is_allowed, excused=()):
-    """Return the answer to a request, which must succeed exactly if it is allowed.
-
-    A refusal for one of the `excused` reasons is always accepted.
-    """
+async def outcome(request, *, is_allowed):
+    """Return the answer to a request, which must succeed exactly if it is allowed."""
     try:
         answer = await request
     except NefiaError as error:
         if "reason" not in error.details:
             raise
-        if error.details["reason"] in excused:
-            return None
         answer, cause = None, error
     assert answer is not None or not is_allowed, f"somebody who is entitled is locked out: {cause}"
     assert answer is None or is_allowed, "somebody has done more than was granted"
@@ -153,8 +150,13 @@ class Company:
         self.dropped: dict[str, Device] = {}
         """The devices that a restore has dropped. They come back with their last rights."""
         self.rules = {*zip(GROUPS, TARGETS, strict=True)}
+        self.closed_last: set[tuple[str, str]] = set()
+        """The rules for payroll before the last change that took it from a group."""
         self.sign_ins: list[Secret] = []
         self.invitations: list[Secret] = []
+        self.open_links: list[Secret] = []
+        """Also the invitations that the checks have ceased to follow."""
+        self.connected: set[str] = set()
         self.snapshots, self.configurations = [], []
         self.answers = []
         self.files: list[PolicyFile] = []
@@ -177,7 +179,7 @@ class Company:
                 (self.add_device, self.set_device, self.change_claims, self.recheck), 5
             ),
             **dict.fromkeys((self.dismiss, self.accept, self.push, self.route), 2),
-            self.assign: 4,
+            **dict.fromkeys((self.assign, self.connect), 4),
             self.assign_many: 2,
             **dict.fromkeys((self.export, self.apply_file, self.apply_old_file), 1.5),
             self.move_people: 2,
@@ -353,6 +355,49 @@ class Company:
     def is_bound(self, name: str | None, group: str) -> bool:
         return bool(name and group) and self.people[name].group not in ("", group)
 
+    def covers(self, group: str, other: str) -> bool:
+        """Tell whether a group has each rule of another. The default opens everything."""
+        if not group or not other:
+            return not group
+        return all((group, to) in self.rules for each, to in self.rules if each == other)
+
+    def has_own_last_day(self, device: Device) -> bool:
+        return device.has_own_end and device.end < inf
+
+    def is_restricted(self, device: Device) -> bool:
+        """Tell whether an administrator has set a limit that the person's next device lacks."""
+        who = self.people[device.owner]
+        ends_sooner = self.has_own_last_day(device) and device.end < who.end
+        has_own_group = device.group and not who.group
+        reaches_less = has_own_group and not self.covers(device.group, who.claimed_group)
+        return not device.is_routed and bool(ends_sooner or reaches_less)
+
+    def outlasts_others(self, name: str) -> bool:
+        """Tell whether a device without an end would be the only such one of this person."""
+        others = self.devices_of(name).values()
+        has_no_end = self.people[name].end == inf
+        return has_no_end and bool(others) and all(map(self.has_own_last_day, others))
+
+    def may_take(self, name: str | None, device: Device) -> bool:
+        if name in (None, device.owner) or device.end < inf or not self.is_active(name):
+            return True
+        return not self.outlasts_others(name)
+
+    def has_unstated_terms(self, name: str, group: str) -> bool:
+        """Tell whether an invitation without an end would escape a limit of the other devices."""
+        who = self.people[name]
+        links = [it for it in self.open_links if it.people[0] == name and not it.is_revoked]
+        if self.outlasts_others(name) and not links:
+            return True
+        if who.group or group or who.claimed_group:
+            return False
+        groups = {self.group_of(each) for each in self.devices_of(name).values()}
+        needs_group = (name in STAFF and self.openid.groups) or groups - {"", "(lost)"}
+        if needs_group or (who.had_own_group and "" not in groups):
+            return False  # It gets no default either.
+        groups |= {each.group for each in links}
+        return bool(groups) and "" not in groups
+
     def reach_of(self, device: Device) -> set[str]:
         group = self.group_of(device)
         return {to for each, to in self.rules if each == group} if group else {"any", *TARGETS}
@@ -445,6 +490,7 @@ class Company:
             self.regroup(name)
         may &= self.has_room(name, self.openid.devices)
         may &= self.disabled.isdisjoint(self.devices_of(name))
+        may &= not any(map(self.is_restricted, self.devices_of(name).values()))
         key = self.new_key()
         request = secret.visitor("add_device", name=f"d{next(self.numbers)}", public_key=key)
         if await outcome(request, is_allowed=may):
@@ -456,6 +502,7 @@ class Company:
             secret, key = self.invitations.pop(0), self.new_key()
             may = self.is_valid(secret) and self.has_room(secret.people[0])
             if await outcome(secret.visitor.use(key), is_allowed=may):
+                self.open_links.remove(secret)
                 end = self.now + LIFETIME_SECONDS if secret.people[0] in STAFF else inf
                 self.devices[key] = Device(secret.people[0], secret.group, end)
                 self.arrive(self.devices[key])
@@ -492,7 +539,7 @@ class Company:
         verb = self.random.choice(("suspend", "suspend", "remove"))
         if await self.decide(verb, name):
             self.people[name].is_suspended = True
-            self.revoke(name, self.sign_ins + self.invitations)
+            self.revoke(name, self.sign_ins + self.open_links)
             if verb == "remove":
                 self.revoke_dropped(name)
                 for key in self.devices_of(name):
@@ -525,13 +572,13 @@ class Company:
         else:
             request = self.office.tunnel("invite", **params)
         may = self.is_active(name) and not self.is_bound(name, group)
-        may = may and (not by or self.administers(by))
-        # The ledger does not know which terms of a person's other devices an invitation must state.
-        unstated = ("needs_expiry", "needs_group")
-        if made := await outcome(request, is_allowed=may, excused=unstated):
+        may = may and (not by or (self.administers(by) and self.has_room(name)))
+        may = may and not self.has_unstated_terms(name, group)
+        if made := await outcome(request, is_allowed=may):
             people = name, *(by.people if by else ())
             visitor = Visitor(self.office, secret_in(made))
             self.invitations.append(Secret(visitor, people, group, name=params["name"]))
+            self.open_links.append(self.invitations[-1])
 
     async def invite_namesake(self, name: str) -> None:
         """Invite a device under the name of another person's link, which has to stay valid."""
@@ -641,10 +688,14 @@ class Company:
             who = None if key != PRINTER and self.random.random() < 0.3 else name
             options = self.handover_options(key)
             peer = (await self.office.peer(key))["name"]  # A retry must find it without its key.
+            may = who in (None, device.owner) or self.has_room(name)
+            may &= self.may_take(who, device)
+            if may and who != device.owner and self.needs_choice(key):
+                with pytest.raises(Conflict, match="may have a copy"):
+                    await self.office.ask("person_assign", service="wg0", name=key, who=who or "")
             request = self.through_crash(
                 "person_assign", service="wg0", name=peer, who=who or "", **options
             )
-            may = who in (None, device.owner) or self.has_room(name)
             if answer := await outcome(request, is_allowed=may):
                 self.hand_over(key, who, options, answer["peer"]["public_key"])
 
@@ -657,7 +708,12 @@ class Company:
         names = {key: (await self.office.peer(key))["name"] for key in keys}
         who = self.people[name].identity.id
         listed = [{"device": names[key], "person": who, **options[key]} for key in keys]
-        await self.through_crash("person_assign_many", service="wg0", assignments=listed)
+        request = self.through_crash("person_assign_many", service="wg0", assignments=listed)
+        if not all(self.may_take(name, self.devices[key]) for key in keys):
+            with pytest.raises(Conflict, match="would not bind"):
+                await request
+            return
+        await request
         for key in keys:
             overlooked = self.overlooked()
             new_key = (await self.office.peer(names[key]))["public_key"]
@@ -682,12 +738,24 @@ class Company:
             device.group = ""
             device.has_lost_group = True
 
+    def needs_choice(self, key: str) -> bool:
+        """Tell whether a handover would leave a former user a key that nobody has decided on."""
+        device = self.devices[key]
+        if device.end < self.now or is_placeholder(key):
+            return False
+        if device.owner:
+            return self.is_active(device.owner) and key not in self.disabled
+        return key in self.disabled or key in self.connected
+
+    async def connect(self, _: str) -> None:
+        for key, _device in self.one_device():
+            await hear(self.office, key, "192.0.2.7:51820", handshake=1_000)
+            self.connected.add(key)
+
     def handover_options(self, key: str) -> dict[str, bool]:
         """The tunnel's file has the printer's key too, so that one stays."""
         offered = ("keep_key",) if key == PRINTER else ("end_key", "keep_key", "", "", "")
-        owner = self.devices[key].owner
-        needs_choice = self.is_active(owner) if owner else key in self.disabled
-        if needs_choice:
+        if self.needs_choice(key):
             offered = offered[:2]
         of_key = self.random.choice(offered)
         of_group = self.random.choice(("drop_group", "", "", ""))
@@ -720,7 +788,15 @@ class Company:
         group, to = rule = self.random.choice(GROUPS), self.random.choice(TARGETS)
         verb = "access_revoke" if rule in self.rules else "access_allow"
         await self.through_crash(f"tunnel_{verb}", service="wg0", group=group, to=[to])
-        self.rules ^= {rule}
+        self.set_rules(self.rules ^ {rule})
+
+    def payroll_rules(self, rules: set[tuple[str, str]]) -> set[tuple[str, str]]:
+        return {(group, to) for group, to in rules if to == TARGETS[-1]}
+
+    def set_rules(self, rules: set[tuple[str, str]]) -> None:
+        if self.payroll_rules(self.rules) - rules:
+            self.closed_last = self.payroll_rules(self.rules)
+        self.rules = {*rules}
 
     async def export(self, _: str) -> None:
         version = (await self.office.tunnel("access"))["version"]
@@ -743,17 +819,20 @@ class Company:
         is_only_source = self.last_applied == (file, self.rules)
         if not edits and file.exported == self.rules != file.rules:
             return  # Its author's earlier edit was undone, and they would ask for it again.
+        regained = self.closed_last & (self.payroll_rules(wanted) - self.rules)
+        reopens = bool(regained) and file.exported != self.rules
         try:
             await self.through_crash(
                 "tunnel_access_apply", service="wg0", policy=policy_with(wanted), **file.marks
             )
         except Conflict:
             assert not is_fresh, "a fresh export is refused"
-            assert not is_only_source, "the only source of changes is refused"
+            assert reopens or not is_only_source, "the only source of changes is refused"
             return
+        assert not reopens, "a file reopens payroll"
         assert wanted ^ self.rules <= edits or file.exported == self.rules, "a change is undone"
         file.rules = wanted
-        self.rules = {*wanted}
+        self.set_rules(wanted)
         self.last_applied = file, wanted
 
     # What happens to the cluster.
@@ -789,7 +868,7 @@ class Company:
                 device.end = min(device.end, then.end)
         self.dropped = {key: each for key, each in present.items() if key not in self.devices}
         for name in self.people:
-            self.revoke(name, self.sign_ins + self.invitations)
+            self.revoke(name, self.sign_ins + self.open_links)
 
     async def fail_over(self, _: str) -> None:
         if len(self.office.cluster.up) > 1:

@@ -64,7 +64,7 @@ async def test_a_device_keeps_its_group_and_if_asked_its_key_and_says_so(office,
         "keeps_key": True,
         "own_group": "finance",
         "is_device_inactive": False,
-        "is_used_loaner": False,
+        "has_connected": False,
     }
     assert "10.99.0.20/32" in [rule["to"] for rule in given["may_reach"]]
     assert opened(given) == [(whom, PAYROLL)]
@@ -265,7 +265,7 @@ async def test_an_outdated_file_can_be_kept_from_moving_a_guarded_name(office):
     flags = {"keep_guarded_names": True, "overwrite": True}
     assert (await office.tunnel("access_apply", policy=wider, **flags))["changed"]
 
-    await office.tunnel("access_apply", policy=POLICY)
+    await office.tunnel("access_apply", policy=POLICY, overwrite=True)
     assert "10.99.0.21 (until now payroll) to the group staff" in (await openings(office))[-1]
 
 

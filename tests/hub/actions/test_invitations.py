@@ -220,8 +220,8 @@ async def test_a_new_link_tells_whether_the_portal_runs(office, monkeypatch, sta
     [
         ({"person": "Alice"}, {"person": "Bob"}),
         ({"person": "Alice"}, {}),
-        ({"owner": "Alice"}, {"person": "Bob"}),
-        ({"owner": "Alice"}, {"owner": "Bob"}),
+        ({"owner": "Cy"}, {"person": "Bob"}),
+        ({"owner": "Cy"}, {"owner": "Di"}),
     ],
 )
 async def test_an_invitation_does_not_end_another_persons_link(office, alices, bobs):

@@ -172,19 +172,32 @@ async def test_a_disabled_device_of_nobody_needs_a_choice(office, door):
     assert key in access(office)
 
 
-async def with_renewed_loaner(office, **settings) -> str:
-    """Return the key of a laptop of nobody, which a guest has used until it expired."""
-    key = await with_laptop(office)
-    await unassign(office, keep_key=True)
-    await hear(office, key, "192.0.2.7:51820", handshake=1_000)
+async def renew(office):
     await expire(office)
-    await office.tunnel("set", name="laptop", expires="30d", **settings)
-    return key
+    await office.tunnel("set", name="laptop", expires="30d")
+
+
+async def renew_for_ever(office):
+    await expire(office)
+    await let_in_again(office)
+
+
+async def enable(office):
+    await disable(office)
+    await let_in_again(office)
+
+
+async def relabel(office):
+    await office.tunnel("set", name="laptop", owner="Ivy")
 
 
 @pytest.mark.parametrize("door", [assign, assign_many, assign_in_portal, assign_many_in_portal])
-async def test_a_loaner_that_is_renewed_first_needs_a_choice(office, door):
-    key = await with_renewed_loaner(office)
+@pytest.mark.parametrize("prepare", [renew, renew_for_ever, enable, relabel])
+async def test_a_device_of_nobody_that_has_connected_needs_a_choice(office, door, prepare):
+    await office.tunnel("add", name="laptop", public_key=(key := new_key()))
+    await office.ask("person_add", name="Ivy")
+    await hear(office, key, "192.0.2.7:51820", handshake=1_000)
+    await prepare(office)
 
     with pytest.raises(Conflict, match="its former user may have a copy"):
         await door(office)
@@ -193,10 +206,12 @@ async def test_a_loaner_that_is_renewed_first_needs_a_choice(office, door):
     assert key not in access(office)
 
 
-async def test_a_used_device_goes_to_the_person_on_its_label_without_a_choice(office):
-    key = await with_renewed_loaner(office, owner="ivy")
-    await assign(office)
-    assert key in access(office)
+async def test_a_guests_device_that_is_relabelled_needs_a_choice(office):
+    await (await office.invite("laptop")).use(key := new_key())
+    await hear(office, key, "192.0.2.7:51820", handshake=1_000)
+    await relabel(office)
+    with pytest.raises(Conflict, match="its former user may have a copy"):
+        await assign_many(office)
 
 
 async def test_an_unused_device_with_a_last_day_needs_no_choice(office):

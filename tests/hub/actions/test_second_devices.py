@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from nefia.base.errors import Conflict
-from tests.hub.actions.office import restrict
+from tests.hub.actions.office import new_key, refused, restrict
 
 pytestmark = pytest.mark.slow
 
@@ -63,8 +63,129 @@ async def test_an_invitation_without_a_group_is_refused_beside_a_narrower_one(of
     await restrict(office)
     await office.invite("vic", group="contractors")
 
-    with pytest.raises(Conflict, match="phone may reach more") as refused:
+    with pytest.raises(Conflict, match="phone may reach more") as raised:
         await door(office)
 
-    assert refused.value.hint.endswith("--group contractors")
+    assert raised.value.hint.endswith("--group contractors")
     assert not (await door(office, group="contractors"))["excesses"]
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        ("conny", "conny-phone"),
+        ("conny", "Connys.iPad"),
+        ("conny", "conny2"),
+        ("conny-laptop", "conny-laptop2"),
+        ("laptop-conny", "phone-conny"),
+        ("conny.roe@example.com", "conny-thinkpad"),
+    ],
+)
+async def test_a_device_that_may_be_a_known_persons_makes_no_second_person(office, first, second):
+    await (await office.invite(first)).use()
+
+    with refused("alike"):
+        await office.tunnel("invite", name=second)
+
+    assert (await office.tunnel("invite", name=second, person=first))["url"]
+
+
+@pytest.mark.parametrize("asked", [{"name": "bob-laptop2"}, {"name": "pc", "owner": "Robert"}])
+async def test_nor_does_one_that_may_be_a_leavers(office, asked):
+    await office.ask("person_add", name="Robert Roe")
+    await (await office.invite("bob-laptop", person="Robert Roe")).use()
+    await office.ask("person_remove", who="Robert Roe")
+
+    with pytest.raises(Conflict, match=r"may be a device of Robert Roe .*suspended") as raised:
+        await office.tunnel("invite", **asked)
+
+    assert "nefia person add NAME" in raised.value.hint
+    await office.ask("person_add", name="Bob Lee")
+    assert (await office.tunnel("invite", **asked, person="Bob Lee"))["url"]
+
+
+async def test_the_portal_asks_about_a_person_who_is_named_like_a_device(office):
+    await office.ask("person_add", name="Conny")
+    with refused("alike"):
+        await (await office.admin())("invite_person", name="pc", new_person="conny-phone")
+
+
+async def test_the_kind_of_a_device_and_a_domain_raise_no_doubt(office):
+    names = "ann-laptop", "bob-laptop", "laptop-1", "laptop-2", "cy@example.com", "di@example.com"
+    for name in names:
+        assert (await office.tunnel("invite", name=name))["url"]
+
+
+async def assign(office):
+    await office.ask("person_assign", service="wg0", name="phone", who="vic")
+
+
+async def assign_many(office):
+    rows = [{"device": "phone", "person": "vic"}]
+    await office.ask("person_assign_many", service="wg0", assignments=rows)
+
+
+async def assign_in_portal(office):
+    await (await office.admin())("assign", name="phone", who="vic")
+
+
+@pytest.mark.parametrize("door", [assign, assign_many, assign_in_portal])
+async def test_an_assigned_device_needs_an_expiry_like_the_others(office, door):
+    await (await office.invite("vic", expires="5h")).use()
+    await office.tunnel("add", name="phone", public_key=new_key())
+
+    with pytest.raises(Conflict, match="would not bind phone"):
+        await door(office)
+
+    await office.tunnel("set", name="phone", expires="5h")
+    await door(office)
+
+
+async def test_a_leaver_takes_an_overlooked_device_without_an_expiry(office):
+    await (await office.invite("vic", expires="5h")).use()
+    await office.tunnel("add", name="phone", public_key=new_key())
+    await office.ask("person_suspend", who="vic")
+    await assign(office)
+    assert (await office.peer("phone"))["state"] == "disabled"
+
+
+async def with_own_laptop(office, **settings):
+    """Bob's claims give him the group office. Return his sign-in, and his laptop's key."""
+    await restrict(office)
+    office.configure(groups=(("staff", "office"),), devices=5)
+    bob = await office.sign_in("bob")
+    await bob("add_device", name="laptop", public_key=(key := new_key()))
+    await office.tunnel("set", name=key, **settings)
+    return bob, key
+
+
+@pytest.mark.parametrize(
+    ("limit", "lifted"),
+    [({"group": "contractors"}, {"unset": ["group"]}), ({"expires": "5h"}, {"renews": True})],
+)
+async def test_staff_do_not_replace_a_device_that_was_restricted(office, limit, lifted):
+    bob, key = await with_own_laptop(office, **limit)
+
+    assert (await bob("devices"))["cannot_add"] == "restricted"
+    with refused("restricted"):
+        await bob("add_device", name="second", public_key=new_key())
+    with refused("restricted"):
+        await bob("remove", name=key)
+    await bob("rotate", name=key, public_key=(key := new_key()))
+    with refused("restricted"):
+        await bob("add_device", name="second", public_key=new_key())
+
+    await office.tunnel("set", name=key, **lifted)
+    await bob("add_device", name="second", public_key=new_key())
+
+
+@pytest.mark.parametrize("setting", [{"group": "office"}, {"unset": ["expires"]}])
+async def test_a_setting_that_takes_nothing_away_stops_no_new_device(office, setting):
+    bob, _ = await with_own_laptop(office, **setting)
+    await bob("add_device", name="second", public_key=new_key())
+
+
+async def test_nor_does_a_limit_that_the_person_has_too(office):
+    bob, _ = await with_own_laptop(office, group="contractors", expires="5h")
+    await office.ask("person_set", who="bob", group="contractors", expires="4h")
+    await bob("add_device", name="second", public_key=new_key())

@@ -66,6 +66,22 @@ def test_a_list_is_checked_before_it_is_assigned(tmp_path, options, dry_runs):
     assert "sales -> (lost)" in result.stdout
 
 
+@pytest.mark.parametrize("has_leaver", [False, True])
+def test_keeping_the_keys_of_an_import_revives_no_leavers(tmp_path, has_leaver):
+    kept = {"former_person": None, "is_former_active": False, "keeps_key": True, "own_group": None}
+    used = {"device": "laptop", "problem": "choose", "handover": kept | {"has_connected": True}}
+    ended = kept | {"former_person": "Lea", "keeps_key": False}
+    other = ASSIGNED | {"device": "pc", "handover": ended if has_leaver else kept}
+    answers = iter([[used, other], [ASSIGNED, other], [ASSIGNED, other]])
+    (file := tmp_path / "list.csv").write_text("laptop,Zoe\npc,Zoe\n")
+
+    with FakeDaemon(tmp_path, person_assign_many=lambda _: {"results": next(answers)}) as fake:
+        result = run("person", "assign-many", str(file), "--keep-key")
+
+    assert ("keep the keys of pc" in result.stderr) == has_leaver
+    assert fake.requests[-1].params.dry_run == has_leaver
+
+
 def test_a_list_with_a_problem_is_not_assigned(tmp_path):
     (file := tmp_path / "list.csv").write_text("laptop,Zoe\ntypo,Zoe\n")
     results = [ASSIGNED, {"device": "typo", "problem": "wg0 has no such peer"}]
