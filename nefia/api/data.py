@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from nefia.api.action import Done, Local, Params, Read, ReadResult
+from nefia.api.action import Local, Params, Read, ReadResult
 
 MAX_DIRECTORIES = 1000
 
@@ -38,14 +38,21 @@ class MarkedDirectory(Params):
     """It is in `shared_data`, and not in `data`."""
 
 
-class DataAccept(Local[Done]):
+class Accepted(Struct):
+    left: list[str]
+    """The directories that services have left, for a verified copy or with `accept_loss`."""
+
+
+class DataAccept(Local[Accepted]):
     """Record directories that `nefia data accept` has marked on this node."""
 
     action = "data_accept"
     is_slow = True
-    directories: Annotated[list[MarkedDirectory], Meta(min_length=1, max_length=MAX_DIRECTORIES)]
+    directories: Annotated[list[MarkedDirectory], Meta(max_length=MAX_DIRECTORIES)]
     """The directories."""
     token: Annotated[str, Meta(pattern=r"^[0-9a-f]{32}\Z")]
     """The mark that each of them has."""
     accept_loss: bool = False
     """Record them although they may lack data that the service has written."""
+    services: Annotated[dict[str, list[str]], Meta(max_length=MAX_DIRECTORIES)] = {}  # noqa: RUF012
+    """The directories of each service in this node's nefia.yaml, which need not be loaded yet."""

@@ -54,12 +54,15 @@ def accept(setup: Setup, paths: Sequence[str], *, shared: bool, accept_loss: boo
 
     Without a DIRECTORY, these are all `data` and `shared_data` of this node's nefia.yaml. If the
     data is on another node, stop its services and copy it first. Both copies are then compared.
+    The same goes for a service that is to use another directory than before.
     """
+    from nefia.config.data_places import layout_of, places_by_service
     from nefia.services.data import directories
 
     node_id = setup.call(GetStatus()).node_id
     known = {each.path: each for each in setup.call(DataList()).directories}
-    places = _chosen(setup, paths, shared=shared)
+    declared = places_by_service(setup.load().services, creates=True)
+    places = _chosen([each for its in declared.values() for each in its], paths, shared=shared)
     new = [each for each in places if not _is_accepted(each, known.get(each.path), node_id)]
     for each in [] if paths else new:
         _require_mounted(each, known.get(each.path))
@@ -67,8 +70,10 @@ def accept(setup: Setup, paths: Sequence[str], *, shared: bool, accept_loss: boo
     try:
         for each in new:
             _mark(each, token)
-        if marked := [MarkedDirectory(each.path, each.is_shared) for each in new]:
-            setup.call(DataAccept(marked, token, accept_loss), timeout=ACCEPT_SECONDS)
+        marked = [MarkedDirectory(each.path, each.is_shared) for each in new]
+        # An --accept-loss for one directory must not also give up another.
+        request = DataAccept(marked, token, accept_loss, {} if paths else layout_of(declared))
+        left = setup.call(request, timeout=ACCEPT_SECONDS).left
     except NefiaError as error:
         for each in new if error.changed is False else ():
             with suppress(OSError):
@@ -77,27 +82,30 @@ def accept(setup: Setup, paths: Sequence[str], *, shared: bool, accept_loss: boo
     for each in new:
         with suppress(OSError):  # A share may have no attributes.
             directories.remove_older_attributes(each.path, token)
-    if show_data({"directories": [each.path for each in places], "changed": bool(new)}):
-        return
-    for each in places:
-        what = "is a share" if each.is_shared else f"is on {node_id}"
-        line(f"{each.path} {what}{'' if each in new else ', as before'}.")
-
-
-def _chosen(setup: Setup, paths: Sequence[str], *, shared: bool) -> list[Place]:
-    from nefia.config.data_places import Place, places_of
-    from nefia.config.schema.data import data_directory
-
-    declared = {each.path: each for each in places_of(setup.load().services, creates=True)}
-    try:
-        named = [data_directory(os.path.abspath(each)) for each in paths]
-    except ValueError as error:
-        raise InvalidArgument(str(error)) from None
-    if not (named or declared):
+    if not (places or left):
         raise InvalidArgument(
             "no service in this node's nefia.yaml has data or shared_data",
             hint="add the key, or name the directory",
         )
+    accepted = [each.path for each in places]
+    if show_data({"directories": accepted, "left": left, "changed": bool(new or left)}):
+        return
+    for each in places:
+        what = "is a share" if each.is_shared else f"is on {node_id}"
+        line(f"{each.path} {what}{'' if each in new else ', as before'}.")
+    for path in left:
+        line(f"The services leave {path}.")
+
+
+def _chosen(places: Sequence[Place], paths: Sequence[str], *, shared: bool) -> list[Place]:
+    from nefia.config.data_places import Place
+    from nefia.config.schema.data import data_directory
+
+    declared = {each.path: each for each in places}
+    try:
+        named = [data_directory(os.path.abspath(each)) for each in paths]
+    except ValueError as error:
+        raise InvalidArgument(str(error)) from None
     return [declared.get(path, Place(path, shared)) for path in dict.fromkeys(named or declared)]
 
 

@@ -152,7 +152,16 @@ def restore(
         note_lacking(config)
         _note_invalid(config, backup.file_sets)
         note(f"Next: {how_to_start()}, then add the other nodes.")
+    _note_data(config)
     _note_portal(config)
+
+
+def _note_data(config: Config) -> None:
+    from nefia.api.remarks.data import AFTER_RECOVERY
+    from nefia.config.data_places import has_places
+
+    if any(map(has_places, config.services)):
+        note(AFTER_RECOVERY)
 
 
 def _note_portal(config: Config) -> None:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from attrs import frozen
 
 from nefia.config.kinds import kind_of
+from nefia.config.schema.compose import ComposeConfig
+from nefia.config.schema.data import WithData
 from nefia.config.schema.services import ServiceConfig
 
 
@@ -16,6 +18,10 @@ class Place:
 
     path: str
     is_shared: bool
+
+
+def may_have_places(service: ServiceConfig) -> bool:
+    return isinstance(service, WithData | ComposeConfig)
 
 
 def has_places(service: ServiceConfig) -> bool:
@@ -31,3 +37,14 @@ def places_of(services: Iterable[ServiceConfig], *, creates: bool = False) -> li
         if (path := kind_of(service).data_directory(name, creates))
     )
     return list(dict.fromkeys(found))
+
+
+def places_by_service(
+    services: Iterable[ServiceConfig], *, creates: bool = False
+) -> dict[str, list[Place]]:
+    """Do as `places_of`, for each service of a kind that has those keys."""
+    return {it.name: places_of([it], creates=creates) for it in services if may_have_places(it)}
+
+
+def layout_of(places: Mapping[str, Iterable[Place]]) -> dict[str, list[str]]:
+    return {name: [each.path for each in its] for name, its in places.items()}

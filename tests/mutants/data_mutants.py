@@ -6,6 +6,7 @@ from tests.mutants.mistakes import Mutant
 
 KEEPER = "nefia/services/data/keeper.py"
 ACCEPTANCE = "nefia/services/data/acceptance.py"
+RECORDS = "nefia/state/cluster/data.py"
 TESTS = "tests/node/test_node_data.py"
 NUMBER = 32
 
@@ -62,7 +63,7 @@ DATA_MUTANTS = (
     _mutant(
         "a node without the share stays eligible",
         KEEPER,
-        'return fault.fact() if isinstance(fault, DataMissing) else ""',
+        'return fault.fact() if fault and is_here else ""',
         'return ""',
         "a_share_that_has_just_gone_is_noticed_at_the_start",
     ),
@@ -83,8 +84,8 @@ DATA_MUTANTS = (
     _mutant(
         "the digests are not compared",
         ACCEPTANCE,
-        "if await self._disk.digest(path) != there.value:",
-        "if not there:",
+        "if await self._disk.digest(path) != original:",
+        "if not original:",
         "a_verified_copy_moves_the_service_and_back",
     ),
     _mutant(
@@ -104,8 +105,8 @@ DATA_MUTANTS = (
     _mutant(
         "the service may run between the digest and the record",
         ACCEPTANCE,
-        "lambda: self._require_basis(record.basis)",
-        "lambda: None",
+        "            self._require_basis(record.basis)\n",
+        "",
         "a_start_during_the_comparison_refuses_the_copy",
     ),
     _mutant(
@@ -159,10 +160,45 @@ DATA_MUTANTS = (
     ),
     _mutant(
         "a push or a rollback may drop the key",
-        "nefia/config/push/draft.py",
-        "if dropped := sorted(places - now.get(name, places)):",
-        "if dropped := []:",
+        "nefia/provisioning/push/requirements.py",
+        "layout_of(places)).items():",
+        "{}).items():",
         "tests/node/push/test_data.py",
+    ),
+    _mutant(
+        "a start is not recorded",
+        KEEPER,
+        "if name not in layout or uses_of(lease).get(name) == {*layout[name]}:",
+        "if True:",
+        AT_RANDOM,
+    ),
+    _mutant(
+        "a service without a key is not examined",
+        KEEPER,
+        " or bool(lease.remembered(USES))",
+        "",
+        AT_RANDOM,
+    ),
+    _mutant(
+        "a renamed service is a new one",
+        RECORDS,
+        "found[name] = orphans | dict.fromkeys(dropped, name)",
+        "found[name] = dict.fromkeys(dropped, name)",
+        AT_RANDOM,
+    ),
+    _mutant(
+        "a new directory need not be a copy",
+        ACCEPTANCE,
+        "if digests[each] == originals[path]",
+        "if digests[each]",
+        "a_service_moves_to_a_verified_copy_and_never_back_to_the_old_one",
+    ),
+    _mutant(
+        "a directory that was left stays valid",
+        RECORDS,
+        "if path in paths and not any(path in each for each in layout.values()):",
+        "if False:",
+        "a_service_moves_to_a_verified_copy_and_never_back_to_the_old_one",
     ),
     _mutant(
         "a start goes by the volume that a project had at the last reload",

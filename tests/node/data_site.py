@@ -2,11 +2,13 @@
 
 A directory's content is the list of all writes that have reached it. A service may start only on
 the content that it has last written, or on content for which an operator has typed --accept-loss.
+That also holds for the shop after an edit has renamed it, or has changed or dropped its `data`.
 """
 
 from __future__ import annotations
 
 import time
+from collections import defaultdict
 from itertools import count
 
 import trio
@@ -14,7 +16,7 @@ from attrs import define, evolve, field
 
 from nefia.admin.actions.data import DataActions
 from nefia.base.errors import NefiaError
-from nefia.config.data_places import places_of
+from nefia.config.data_places import layout_of, places_by_service, places_of
 from nefia.config.schema.services import HookConfig
 from nefia.node.cluster.from_backup import restore_cluster
 from nefia.raft.configuration import RECOVERED, Note
@@ -29,9 +31,12 @@ from tests.storage.memory_store import Disk, open_memory
 
 NAMES = ("n1", "n2", "n3")
 ROWS = "/var/lib/shop"
+NEW_ROWS = "/srv/shop"
 UPLOADS = "/mnt/nas/uploads"
 FILES = HookConfig(name="files", shared_data=(UPLOADS,))
 SHOP = HookConfig(name="shop", data=(ROWS,))
+SHOPS = ("shop", "store")
+"""Two names of one program. Without a key, it opens ROWS."""
 PLAIN = HookConfig(name="plain")
 WRITE_SECONDS = 0.4
 DIGEST_SECONDS = 1.0
@@ -48,7 +53,7 @@ class Directories:
     """One machine's directories, in place of `services.data.disk.Disk`."""
 
     def __init__(self, share: Directory) -> None:
-        self.local = {ROWS: Directory(), UPLOADS: Directory()}
+        self.local = defaultdict(Directory)
         self.share = share
         self.is_mounted = True
 
@@ -71,6 +76,10 @@ class Directories:
         return str(hash(content))
 
 
+def kind_at(path):
+    return ROWS if path == NEW_ROWS else path
+
+
 class Writer(StubService):
     def __init__(self, config, guard, site):
         super().__init__(config, guard)
@@ -80,7 +89,10 @@ class Writer(StubService):
         paths = self.config.declared.places
         opened = {path: self._site.machines[tenure.node_id].at(path) for path in paths}
         await super().start(tenure)
+        if self.config.name in SHOPS:
+            self._site.check_keys(tenure.node_id, paths)
         for path, directory in opened.items():
+            path = kind_at(path)
             self._site.check_start(tenure.node_id, path, directory)
             self._site.nursery.start_soon(self._write, self.life, path, directory)
 
@@ -106,7 +118,8 @@ class Guard(StubGuard):
 class DataSite(Cluster):
     def __init__(self, nursery, *services, seed=1):
         super().__init__(nursery, seed=seed)
-        self.services = services
+        self.services = dict.fromkeys(NAMES, services)
+        """What each node's nefia.yaml says."""
         share = Directory()
         self.machines = {name: Directories(share) for name in NAMES}
         self.lives = Lives()
@@ -117,6 +130,7 @@ class DataSite(Cluster):
         """The content of each path after its last write, on whichever machine."""
         self.with_loss = {ROWS: set(), UPLOADS: set()}
         """The contents that were accepted with --accept-loss, until the service starts on them."""
+        self.may_drop_key = False
         self.violations = []
         self.started = self._add_services
 
@@ -135,7 +149,7 @@ class DataSite(Cluster):
             async with trio.open_nursery() as nursery:
                 self.factories[name] = ServiceFactory(
                     process.node,
-                    self.services,
+                    self.services[name],
                     guard=guard,
                     clock=process.clock,
                     network=None,
@@ -151,6 +165,14 @@ class DataSite(Cluster):
             self.violations.append(f"{path} on {name} at {trio.current_time():.1f} s")
         self.with_loss[path].discard(directory.content)
 
+    def check_keys(self, name, paths):
+        if paths:
+            self.may_drop_key = False
+        elif self.may_drop_key:
+            self.written.pop(ROWS, None)
+        elif ROWS in self.written:
+            self.violations.append(f"no key on {name} at {trio.current_time():.1f} s")
+
     def running(self):
         return {life.service: life.node for life in self.lives.running()}
 
@@ -160,31 +182,39 @@ class DataSite(Cluster):
 
     # What an operator does.
 
-    async def accept(self, name, path, *, accept_loss=False):
-        """Do what `nefia data accept` does."""
+    async def reload(self, name, *services):
+        self.services[name] = services
+        await self.run_in(self.up[name], lambda: self.factories[name].reload(services))
+
+    async def accept(self, name, path, *, accept_loss=False, services=()):
+        """Do what `nefia data accept` does: with `path`, or with these services in nefia.yaml."""
+        layout = layout_of(places_by_service(services))
+        token = self.random.randbytes(16).hex()
+        marked = [] if path is None else await self._marked(name, path, token)
+        if accept_loss and path:
+            self.with_loss[kind_at(path)].add(self.machines[name].at(path).content)
+        params = {"directories": marked, "services": layout, "accept_loss": accept_loss}
+        try:
+            await self.ask(name, "data_accept", token=token, **params)
+        finally:
+            self.may_drop_key |= accept_loss and path is None
+
+    async def _marked(self, name, path, token):
         is_shared = path == UPLOADS
         directory = self.machines[name].at(path)
-        token = self.random.randbytes(16).hex()
         known = await self.ask(name, "data_list", forward=True)
         for each in known["directories"]:
             is_valid = not each["is_void"] and (is_shared, each["token"]) in directory.tokens
             if each["path"] == path and is_valid and each["holder"] in ("", name):
-                return
-        if not is_shared:
-            directory.tokens.clear()
+                return []
         directory.tokens.add((is_shared, token))
-        if accept_loss:
-            self.with_loss[path].add(directory.content)
-        marked = [{"path": path, "is_shared": is_shared}]
-        await self.ask(
-            name, "data_accept", directories=marked, token=token, accept_loss=accept_loss
-        )
+        return [{"path": path, "is_shared": is_shared}]
 
-    def copy(self, source, target, *, with_token=False):
+    def copy(self, source, target, *, with_token=False, path=ROWS, to=ROWS):
         """Copy as `rsync -ac --delete` does, or with the token as `cp -a` does."""
-        original = self.machines[source].at(ROWS)
-        tokens = set(original.tokens) if with_token else self.machines[target].at(ROWS).tokens
-        self.machines[target].local[ROWS] = Directory(original.content, tokens)
+        original = self.machines[source].at(path)
+        tokens = set(original.tokens) if with_token else self.machines[target].at(to).tokens
+        self.machines[target].local[to] = Directory(original.content, tokens)
 
     async def backup(self, name):
         old = self.up[name]
@@ -223,6 +253,7 @@ class DataSite(Cluster):
             self.crash(each)
         self.heal()
         await trio.sleep(5)
+        self.may_drop_key = True  # The new cluster may never have heard of the data.
 
     async def _grow_from(self, first):
         await self.restart(first)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 from random import Random
 from unittest.mock import patch
 
@@ -17,9 +18,11 @@ from tests.node.data_site import (
     DIGEST_SECONDS,
     FILES,
     NAMES,
+    NEW_ROWS,
     PLAIN,
     ROWS,
     SHOP,
+    SHOPS,
     UPLOADS,
     DataSite,
     Directory,
@@ -170,6 +173,21 @@ async def test_a_holder_that_has_lost_its_disk_neither_starts_nor_vouches(pinned
 
 
 @pytest.mark.release
+async def test_the_leader_tells_a_holder_without_its_data_from_one_that_is_down(pinned):
+    def reason():
+        return pinned.up[leader].node.services.view("shop").error
+
+    await pinned.ask("n1", "drain", id="n1", force=True)
+    leader = await pinned.new_leader("n1")
+    pinned.machines["n1"].local[ROWS] = Directory()
+    await trio.sleep(10)
+    assert f"{ROWS} on n1 is not the directory" in reason()
+    pinned.crash("n1")
+    await trio.sleep(20)
+    assert "bring n1 back" in reason()
+
+
+@pytest.mark.release
 async def test_accept_loss_shuts_out_the_returning_holder(pinned):
     pinned.crash("n1")
     leader = await pinned.new_leader("n1")
@@ -222,19 +240,75 @@ async def test_a_start_looks_at_the_directory_that_the_service_would_use_now(pin
     await holds(pinned, {"shop": "n1", "plain": "n1"}, seconds=1)
 
 
+# An edited nefia.yaml.
+
+MOVED = evolve(SHOP, data=(NEW_ROWS,))
+KEYLESS = evolve(SHOP, data=None)
+
+
+async def reload_all(site, *services):
+    for name in NAMES:
+        await site.reload(name, *services)
+
+
 @pytest.mark.release
-async def test_the_empty_volume_of_a_renamed_project_is_not_accepted(pinned):
-    new = "/var/lib/docker/volumes/renamed_rows/_data"
-    machine = pinned.machines["n1"]
-    machine.local[new] = Directory()
+@pytest.mark.parametrize("name", SHOPS)
+@pytest.mark.parametrize("edited", [MOVED, KEYLESS], ids=["moved", "keyless"])
+async def test_a_service_leaves_its_directory_only_with_accept_loss(pinned, edited, name):
+    services = evolve(edited, name=name), PLAIN
+    path = edited.data and NEW_ROWS
+    await pinned.accept("n1", NEW_ROWS)
+    await reload_all(pinned, *services)
+    await holds(pinned, {"plain": "n1"})
+    assert "data_left" in pinned.codes("n1")
+    assert ROWS in await refusal(pinned.accept("n1", path, services=services))
+    await pinned.accept("n1", path, services=services, accept_loss=True)
+    await holds(pinned, {name: "n1", "plain": "n1"}, seconds=1)
 
-    async def other_volume(service):
-        return [Place(new, is_shared=False)]
 
-    with patch.object(machine, "places_of", other_volume):
-        assert f"shop has its data in {ROWS}" in await refusal(pinned.accept("n1", new))
-        machine.local[new].content = machine.local[ROWS].content
-        await pinned.accept("n1", new)
+async def test_a_service_moves_to_a_verified_copy_and_never_back_to_the_old_one(pinned):
+    """A renamed project's new volume is such a directory too."""
+    edited = MOVED, PLAIN
+    assert "service stop shop" in await refusal(pinned.accept("n2", NEW_ROWS, services=edited))
+    await pinned.ask("n1", "service_stop", name="shop")
+    await trio.sleep(1)
+    assert "other contents" in await refusal(pinned.accept("n2", NEW_ROWS, services=edited))
+    pinned.copy("n1", "n2", to=NEW_ROWS)
+    await pinned.accept("n2", NEW_ROWS, services=edited)
+    await reload_all(pinned, *edited)
+    await pinned.ask("n2", "service_start", name="shop", forward=True)
+    await holds(pinned, {"shop": "n2", "plain": "n2"}, seconds=1)
+
+    await reload_all(pinned, SHOP, PLAIN)
+    await holds(pinned, {"plain": "n2"}, seconds=2)
+    assert f"have left {ROWS}" in await refusal(pinned.accept("n1", ROWS))
+    await reload_all(pinned, MOVED, evolve(SHOP, name="store"), PLAIN)
+    await holds(pinned, {"shop": "n2", "plain": "n2"}, seconds=2)
+
+
+@pytest.mark.release
+async def test_a_service_moves_to_a_share_and_back(pinned):
+    for path, to, service in [(ROWS, UPLOADS, evolve(FILES, name="shop")), (UPLOADS, ROWS, SHOP)]:
+        await pinned.ask("n1", "service_stop", name="shop")
+        await trio.sleep(1)
+        pinned.machines["n2"].at(to).content = pinned.machines["n1"].at(path).content
+        pinned.written.clear()  # The invariant takes the share for other data.
+        await pinned.accept("n2", to, services=[service])
+        await reload_all(pinned, service)
+        await pinned.ask("n1", "service_start", name="shop", forward=True)
+        node = "n1" if to == UPLOADS else "n2"
+        await holds(pinned, {"shop": node}, seconds=2)
+
+
+@pytest.mark.release
+async def test_a_service_may_be_renamed_or_removed_with_its_data(pinned):
+    await reload_all(pinned, evolve(SHOP, name="store"), PLAIN)
+    await holds(pinned, {"store": "n1", "plain": "n1"}, seconds=1)
+    await reload_all(pinned, PLAIN)
+    await pinned.ask("n1", "service_restart", name="plain")
+    await holds(pinned, {"plain": "n1"}, seconds=1)
+    await reload_all(pinned, SHOP, PLAIN)
+    await holds(pinned, {"shop": "n1", "plain": "n1"}, seconds=1)
 
 
 # Going back in time.
@@ -328,6 +402,7 @@ class Chaos:
             return
         acts = [self.switchover, self.crash, self.replace, self.mount, self.cut, self.go_back]
         acts += [self.switch_service, self.copy, self.move, self.move, self.accept, self.accept]
+        acts += [self.edit, self.edit, self.undo_edit]
         with suppress(NefiaError), trio.move_on_after(30):
             await self.random.choice(acts)(name)
 
@@ -348,7 +423,7 @@ class Chaos:
     async def replace(self, name):
         self.site.crash(name)
         await trio.sleep(2)
-        self.site.machines[name].local = {ROWS: Directory(), UPLOADS: Directory()}
+        self.site.machines[name].local.clear()
         await self.site.restart(name)
 
     async def mount(self, name):
@@ -367,37 +442,68 @@ class Chaos:
             else:
                 await self.site.recover(name)
 
+    def shop(self, name):
+        return self.site.services[name][1]
+
+    def rows(self, name):
+        return next(iter(self.shop(name).declared.data), None)
+
+    async def edit(self, name):
+        """Rename the shop, or give it another directory or none, on one node or on all."""
+        data = self.random.choice([(ROWS,), (NEW_ROWS,), (NEW_ROWS,), None])
+        shop = evolve(SHOP, name=self.random.choice(SHOPS), data=data)
+        await self._load(shop, self.random.choice([[name], NAMES]))
+        await self.random.choice([self.move, self.accept, self.switch_service])(name)
+
+    async def undo_edit(self, _name):
+        await self._load(SHOP, NAMES)
+
+    async def _load(self, shop, names):
+        for name in names:
+            self.site.services[name] = FILES, shop
+            if name in self.site.up and self.random.random() < 0.8:
+                await self.site.reload(name, FILES, shop)
+            else:
+                await self.site.restart(name)
+
     async def switch_service(self, name):
         action = self.random.choice(["service_stop", "service_start", "service_start"])
-        self.site.begin(name, action, name="shop", forward=True)
+        self.site.begin(name, action, name=self.shop(name).name, forward=True)
 
     async def copy(self, name):
         """The operator does not overwrite a directory that the cluster may count on."""
         site = self.site
-        tokens = {token for _, token in site.machines[name].at(ROWS).tokens}
-        known = (await site.ask(name, "data_list", forward=True))["directories"]
-        if not any(each["holder"] == name and each["token"] in tokens for each in known):
-            source = next((it["holder"] for it in known if it["holder"]), NAMES[0])
-            site.copy(source, name, with_token=source != name and self.random.random() < 0.5)
+        to = self.rows(name) or ROWS
+        tokens = {token for _, token in site.machines[name].at(to).tokens}
+        listed = (await site.ask(name, "data_list", forward=True))["directories"]
+        known = [each for each in listed if each["holder"] and not each["is_void"]]
+        if known and not any(it["holder"] == name and it["token"] in tokens for it in known):
+            source = self.random.choice(known)
+            with_token = source["holder"] != name and self.random.random() < 0.5
+            site.copy(source["holder"], name, with_token=with_token, path=source["path"], to=to)
 
     async def move(self, name):
-        await self.site.ask(name, "service_stop", name="shop", forward=True)
+        shop = self.shop(name).name
+        await self.site.ask(name, "service_stop", name=shop, forward=True)
         await self.copy(name)
         if self.random.random() < 0.3:
-            self.site.nursery.start_soon(self._start_soon, name)
+            self.site.nursery.start_soon(self._start_soon, name, shop)
         try:
-            await self.site.accept(name, ROWS)
+            await self.site.accept(name, self.rows(name), services=self.site.services[name])
         finally:
-            self.site.begin(name, "service_start", name="shop", forward=True)
+            self.site.begin(name, "service_start", name=shop, forward=True)
 
-    async def _start_soon(self, name):
+    async def _start_soon(self, name, shop):
         await trio.sleep(self.random.uniform(0, DIGEST_SECONDS))
         if name in self.site.up:
-            self.site.begin(name, "service_start", name="shop", forward=True)
+            self.site.begin(name, "service_start", name=shop, forward=True)
 
     async def accept(self, name):
-        path = self.random.choice([ROWS, UPLOADS])
-        await self.site.accept(name, path, accept_loss=self.random.random() < 0.3)
+        accept = partial(self.site.accept, name, accept_loss=self.random.random() < 0.3)
+        if self.random.random() < 0.5:
+            await accept(self.rows(name), services=self.site.services[name])
+        else:
+            await accept(self.random.choice([self.rows(name) or ROWS, UPLOADS]))
 
 
 async def at_random(seed):

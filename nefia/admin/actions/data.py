@@ -7,7 +7,6 @@ from collections.abc import Callable
 from nefia.admin.actions.action import performs
 from nefia.admin.actions.context import log_request
 from nefia.api import data as api
-from nefia.api.action import Done
 from nefia.config.data_places import Place
 from nefia.node.node import Node
 from nefia.services.data.acceptance import Acceptance
@@ -32,8 +31,10 @@ class DataActions:
         return api.AcceptedDirectories(directories=found)
 
     @performs(api.DataAccept)
-    async def accept(self, request: api.DataAccept) -> Done:
+    async def accept(self, request: api.DataAccept) -> api.Accepted:
         log_request(request)
         places = [Place(each.path, each.is_shared) for each in request.directories]
-        await self._acceptance().accept(places, request.token, accepts_loss=request.accept_loss)
-        return Done()
+        left = await self._acceptance().accept(
+            places, request.token, request.services, accepts_loss=request.accept_loss
+        )
+        return api.Accepted(left)

@@ -7,6 +7,11 @@ import shlex
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import Fault, Impact, Notice
 
+AFTER_RECOVERY = (
+    "A service with data or shared_data waits until you run this on the server that has its newest "
+    "data: nefia data accept --accept-loss"
+)
+
 
 class DataFault(Fault):
     """A service waits on the leader, because its data is not known to be there."""
@@ -77,7 +82,38 @@ class DataMissing(DataFault, tag="data_missing"):
         if self.error:
             return ""
         accept = f"nefia data accept --accept-loss {shlex.quote(self.path)}"
-        return f"mount its disk or share. Only if the data is lost for good, run {accept}"
+        return (
+            f"mount its disk or share. Only if the data is lost for good, go to {self.node} and "
+            f"run {accept}"
+        )
+
+
+class DataLeft(DataFault, tag="data_left"):
+    """A service no longer declares a directory that it has written to, so it does not start."""
+
+    headline = "service {service} would start without its data"
+    remedy = (
+        "Declare that directory again. To move the data, stop the service, copy it, and run `nefia "
+        "data accept` with the new nefia.yaml. To give the data up, add `--accept-loss`."
+    )
+    path: str
+    former: Public[str]
+    """The service that has written to it. If that is gone, this one may be it by another name."""
+
+    def fact(self) -> str:
+        if self.former == self.service:
+            return f"{self.service} has its data in {self.path}, and would start without it"
+        return (
+            f"{self.service} may be {self.former} under another name, and would start without its "
+            f"data in {self.path}"
+        )
+
+    def advised(self) -> str:
+        return (
+            "declare that directory as before. Or stop the service, copy the data to its new "
+            "place, and run nefia data accept with the new nefia.yaml; --accept-loss gives the "
+            "data up instead"
+        )
 
 
 class DataPinned(Notice, tag="data_pinned"):

@@ -171,7 +171,7 @@ class ServiceDown(Fault, tag="service_down"):
     scope = "cluster"
     impact = Impact.OUTAGE
     lasts_seconds = 15.0
-    follows_from = ("data_elsewhere", "data_not_accepted", "data_missing")
+    follows_from = ("data_elsewhere", "data_not_accepted", "data_missing", "data_left")
     service: Public[str]
     state: Public[str]
     """Its state on the leader."""

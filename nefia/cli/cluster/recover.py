@@ -124,6 +124,8 @@ def _follow(setup: Setup, text: str) -> None:
 def _recover(setup: Setup, plan_only: bool, request: dict[str, Any]) -> None:
     import trio
 
+    from nefia.api.remarks.data import AFTER_RECOVERY
+    from nefia.config.data_places import has_places
     from nefia.daemon.known_addresses import read_addresses
     from nefia.storage.recovery import execute as act
 
@@ -143,6 +145,8 @@ def _recover(setup: Setup, plan_only: bool, request: dict[str, Any]) -> None:
     for survivor in outcome.plan.survivors[1:]:
         line(f"On {survivor.node_id}, while it is stopped, run:")
         line(f"  nefia cluster recover --follow {outcome.ticket}")
+    if any(map(has_places, config.services)):
+        line(AFTER_RECOVERY)
 
 
 def _described(outcome: RecoveryOutcome) -> dict[str, object]:

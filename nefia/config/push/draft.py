@@ -7,20 +7,21 @@ services and files into a *draft*, and refuses the push unless the draft has tha
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from pathlib import Path
 
 from attrs import frozen
 from msgspec import UNSET
 
-from nefia.base.errors import Conflict
+from nefia.base.errors import Conflict, NefiaError
 from nefia.base.feature_levels import (
     SAFE_DEFAULTS_LEVEL,
 )
-from nefia.base.text import format_size, listed
-from nefia.config.data_places import Place, places_of
+from nefia.base.text import format_size
+from nefia.config.data_places import Place, places_by_service
 from nefia.config.files.sets import contents_of
 from nefia.config.kinds import kind_of
-from nefia.config.loader import load
+from nefia.config.loader import load, services_in_text
 from nefia.config.push import bundle
 from nefia.config.push.bundle import Bundle, Origin, digest_of
 from nefia.config.push.changes import describe
@@ -50,8 +51,8 @@ class Draft:
     """The kinds and keys that it uses, and the feature level that each of them needs."""
     changes: list[str] | None
     """Its differences from the version in force, or None if this node has no copy of that."""
-    places: list[Place]
-    """The directories of the services' data. A rollback has none, since its push has had them."""
+    places: dict[str, list[Place]]
+    """The directories of each service's data, as far as they are known."""
 
 
 def draft(
@@ -61,7 +62,7 @@ def draft(
     assert running.path is not None
     origin = Origin(source.user, node_id, source.rollback_of) if source.user else UNSET
     before = stored_plan(running, history, last)
-    places: list[Place] = []
+    places: dict[str, list[Place]] = {}
     if source.rollback_of:
         kept = for_rollback(running, history, history.bundle(history.find(source.rollback_of)))
         data = bundle.repack(kept, source.salt, origin)
@@ -74,7 +75,7 @@ def draft(
         is_root = os.geteuid() == 0
         config = load(running.path, state_dir=str(running.state_dir), environ={}, is_root=is_root)
         data = bundle.pack(config, source.salt, origin)
-        places = places_of(config.services)
+        places = places_by_service(config.services)
         if before and not source.force:
             _require_still_copied(config, before)
             _require_built(config, before, Bundle.decode(data))
@@ -85,8 +86,8 @@ def draft(
             hint="they were edited meanwhile, or --config names another file; run it again",
         )
     plan = PushPlan.of(running, Bundle.decode(data))
-    if not source.force:
-        _require_data_kept(running, before, plan)
+    if source.rollback_of:
+        places = _places_after_rollback(running, plan)
     changes = describe(before, plan) if before else None
     return Draft(data, bool(plan.file_sets), _levels(plan), changes, places)
 
@@ -98,39 +99,14 @@ def _levels(plan: PushPlan) -> dict[str, int]:
     return {key: level for key, level in KEY_LEVELS.items() if any(key == it for _, it in used)}
 
 
-def _require_data_kept(running: Config, before: PushPlan | None, plan: PushPlan) -> None:
-    """Raise Conflict if a service stays, but no longer declares a place of its data.
-
-    Suppose that the data has moved to a share, and that the operator rolls back weeks later. The
-    old directory still has its token, so the service would start on it. A rollback to a version
-    without the key would even let it start on any node.
-    """
-    now = _data_by_service(plan)
-    loaded = {
-        each.name: {*map(os.path.normpath, (*each.declared.data, *each.declared.shared_data))}
-        for each in running.services
-    }
-    for earlier in (loaded, _data_by_service(before) if before else {}):
-        for name, places in earlier.items():
-            if dropped := sorted(places - now.get(name, places)):
-                raise Conflict(
-                    f"{name} would no longer have {listed(dropped)} as data or shared_data, so it "
-                    "could start without that data",
-                    hint="to undo only its code, edit its files and push them. If the data has "
-                    "moved or may be lost, add --force",
-                )
-
-
-def _data_by_service(plan: PushPlan) -> dict[str, set[str]]:
-    return {
-        str(section.get("name")): {
-            os.path.normpath(str(place))
-            for key in ("data", "shared_data")
-            for place in section.get(key) or ()
-        }
-        for section in plan.services()
-        if isinstance(section, dict)
-    }
+def _places_after_rollback(running: Config, plan: PushPlan) -> dict[str, list[Place]]:
+    """Return nothing unless the keys change, since a project's volumes depend on its files too."""
+    with suppress(NefiaError):  # The start of each service checks them in any case.
+        services = services_in_text(running, plan.text)
+        before = {each.name: each.declared for each in running.services}
+        if {each.name: each.declared for each in services} != before:
+            return places_by_service(services)
+    return {}
 
 
 def not_portable(config: Config) -> list[Path]:

@@ -15,10 +15,11 @@ import msgspec
 from attrs import evolve
 
 from nefia.api.remarks import Fault
+from nefia.api.remarks.data import DataLeft
 from nefia.base.errors import Conflict
 from nefia.base.text import listed
 from nefia.config import Config
-from nefia.config.data_places import Place
+from nefia.config.data_places import Place, layout_of
 from nefia.config.kinds import problems
 from nefia.config.push.plan import lacking
 from nefia.config.service_files import files_in_keys
@@ -31,7 +32,7 @@ from nefia.services import machine_faults
 from nefia.services.systemd_units import why_cannot_run
 from nefia.services.virtual_ip import placement
 from nefia.services.virtual_ip.interfaces import missing_interfaces
-from nefia.state.cluster.data import record_of
+from nefia.state.cluster.data import left_behind, record_of
 
 
 def new_obstacles(
@@ -97,12 +98,16 @@ def require_one_link(config: Config, node: Node, answers: Mapping[str, bytes]) -
     machine_faults.refuse(config, (it for it in placement.compared(by_node) if it not in known))
 
 
-def require_accepted(node: Node, places: Iterable[Place]) -> None:
+def require_accepted(node: Node, places: Mapping[str, Sequence[Place]]) -> None:
     """Raise Conflict if a service would have to wait for `nefia data accept`."""
+    for name, left in left_behind(node.machine.service_lease, layout_of(places)).items():
+        fault = DataLeft(name, *min(left.items()))
+        hint = f"{fault.advised()}. To undo only its code, edit its files and push them"
+        raise Conflict(fault.fact(), hint=hint)
     holders = {}
-    for place in places:
+    for place in (each for its in places.values() for each in its):
         record = record_of(node.machine.service_lease, place.path)
-        if record is None or record.is_shared != place.is_shared:
+        if record is None or record.is_left or record.is_shared != place.is_shared:
             raise Conflict(
                 f"the cluster does not know where {place.path} is",
                 hint="if this node has the data, run nefia data accept",

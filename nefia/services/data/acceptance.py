@@ -7,26 +7,37 @@ the data of `shop` from node-1:
 2. node-1 has the same basis, finds `shop` gone and its own token in place, and returns a digest.
 3. node-2 has the same digest, and asks the leader to record the new token.
 4. The leader does so only if the basis still holds. So `shop` has not run since step 2.
+
+A service that is to use another directory than before needs such a copy too.
 """
 
 from __future__ import annotations
 
 import shlex
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from attrs import frozen
 
 from nefia.api.history import DataAccepted
+from nefia.api.remarks.data import DataLeft
 from nefia.base.caller import caller_user, set_caller
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NewerFormat, NoLeader
 from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.base.text import listed
-from nefia.config.data_places import Place
+from nefia.config.data_places import Place, layout_of
 from nefia.net.call import Call
 from nefia.node.node import Node
 from nefia.raft.timing import epoch_of
 from nefia.services.data.keeper import DataKeeper
-from nefia.state.cluster.data import DataRecord, basis_of
+from nefia.state.cluster.data import (
+    DataRecord,
+    Layout,
+    basis_of,
+    left_behind,
+    noting_leave,
+    uses_of,
+)
+from nefia.state.commands import Remember
 
 ASK_SECONDS = 15.0
 CATCH_UP_SECONDS = 2.0
@@ -71,6 +82,9 @@ class Record:
     basis: Basis
     accepts_loss: bool
     user: str
+    layout: dict[str, list[str]]
+    left: dict[str, dict[str, str]]
+    """What `left_behind` has returned for that layout."""
 
 
 @frozen
@@ -105,32 +119,52 @@ class Acceptance:
         node.calls.serve(COMPARE, self._compare)
         node.calls.serve(RECORD, self._record)
 
-    async def accept(self, places: Sequence[Place], token: str, *, accepts_loss: bool) -> None:
+    async def accept(
+        self,
+        places: Sequence[Place],
+        token: str,
+        layout: dict[str, list[str]],
+        *,
+        accepts_loss: bool,
+    ) -> list[str]:
+        """Return the directories that the services leave by `layout`, which may be empty."""
         node = self._node
         if not node.may_lead:
             raise InvalidArgument("a witness runs no service", hint="run this on a server")
         if node.replica.feature_level < SAFE_DEFAULTS_LEVEL:
             raise NewerFormat("a member does not know data yet", hint="upgrade all members first")
         declared = await self._keeper.declared()
-        paths = {each.path for each in places}
-        users = tuple(name for name, its in declared.items() if paths & {it.path for it in its})
-        basis = Basis(users, basis_of(node.machine.service_lease, users))
-        self._require_one_holder(places, [each for its in declared.values() for each in its])
+        lease = node.machine.service_lease
+        left = left_behind(lease, layout)
+        left_paths = {path for each in left.values() for path in each}
+        if not (places or left):
+            return []
+        paths = {each.path for each in places} | left_paths
+        loaded = layout_of(declared)
+        users = tuple(name for name in loaded if name in left or paths & {*loaded[name]})
+        basis = Basis(users, basis_of(lease, users))
+        kept = [each for its in declared.values() for each in its if each.path not in left_paths]
+        self._require_one_holder(places, kept)
+        copies = set() if accepts_loss else await self._copies_of(left, layout, basis)
         for place in places:
             if not await self._disk.has_mark(place, token):
                 raise Conflict(
                     f"the daemon does not see the token that was put on {place.path}",
                     hint="it has a /tmp and a /var/tmp of its own; keep the data elsewhere",
                 )
-            if not accepts_loss:
-                await self._require_no_loss(place, token, basis)
-        record = Record(tuple(places), token, basis, accepts_loss, caller_user())
+            known = self._keeper.record_of(place.path)
+            is_new_copy = place.path in copies and (known is None or known.is_void)
+            if not (accepts_loss or is_new_copy):
+                is_declared = any(place.path in each for each in loaded.values())
+                await self._require_no_loss(place, token, basis, is_declared=is_declared)
+        record = Record(tuple(places), token, basis, accepts_loss, caller_user(), layout, left)
         if node.leads:
             await self._record(node.node_id, record)
         elif node.leader_id:
             await node.calls.ask(node.leader_id, RECORD, record, ASK_SECONDS)
         else:
             raise NoLeader("this node knows no leader", hint="see nefia why")
+        return sorted(left_paths)
 
     def _require_one_holder(self, places: Sequence[Place], declared: Sequence[Place]) -> None:
         """All services run on one node, so data on two nodes would leave one of them waiting."""
@@ -146,29 +180,51 @@ class Acceptance:
                     "no directory",
                 )
 
-    async def _require_no_loss(self, place: Place, token: str, basis: Basis) -> None:
+    async def _copies_of(
+        self, left: dict[str, dict[str, str]], layout: Layout, basis: Basis
+    ) -> set[str]:
+        """Return the services' new directories that are copies of those that they leave.
+
+        Raises Conflict if one that they leave has no copy.
+        """
+        uses = uses_of(self._node.machine.service_lease)
+        originals: dict[str, str] = {}
+        digests: dict[str, str] = {}
+        copies = set()
+        for name, paths in left.items():
+            new = sorted({*layout[name]} - uses.get(name, set()))
+            for path, former in paths.items():
+                fault = DataLeft(name, path, former)
+                if not new:
+                    raise _loss(fault.fact(), "declare that directory as before")
+                try:
+                    originals[path] = originals.get(path) or await self._original(path, basis)
+                except Conflict as error:
+                    raise Conflict(f"{fault.fact()}; {error.message}", hint=error.hint) from None
+                digests |= {it: await self._disk.digest(it) for it in new if it not in digests}
+                if not (equal := [each for each in new if digests[each] == originals[path]]):
+                    raise _loss(
+                        f"{fault.fact()}; {listed(new)} has other contents, modes or owners",
+                        "declare that directory as before, or copy it with rsync -ac --delete",
+                    )
+                copies.update(equal)
+        return copies
+
+    async def _require_no_loss(
+        self, place: Place, token: str, basis: Basis, *, is_declared: bool
+    ) -> None:
         path = place.path
         record = self._keeper.record_of(path)
         if record is None:
-            await self._require_no_empty_substitute(place)
-            await self._require_no_other_data(place, token, is_declared=bool(basis.services))
+            await self._require_no_other_data(place, token, is_declared=is_declared)
+        elif record.is_left:
+            raise _loss(f"its services have left {path}, so it may be outdated")
         elif record.is_void:
             raise _loss(f"the cluster was recovered or restored, so {path} may be outdated")
         elif record.holder not in ("", self._node.node_id):
             await self._require_copy(path, record.holder, basis)
         elif not await self._has_token(path, record):
             raise _loss(f"{path} is not the directory that was accepted", "mount that one")
-
-    async def _require_no_empty_substitute(self, place: Place) -> None:
-        """A renamed project gets new volumes, although its `data` reads as before."""
-        for service, former in await self._keeper.replaced_by(place):
-            if self._keeper.record_of(former.path) and not await self._disk.has_files(place.path):
-                raise _loss(
-                    f"{service} has its data in {former.path}, and would start on the empty "
-                    f"{place.path} instead",
-                    "give the volume its former name with name: in the Compose file, or stop the "
-                    "service and copy the data",
-                )
 
     async def _require_no_other_data(self, place: Place, token: str, *, is_declared: bool) -> None:
         """A first `accept` must not pass over what the service has written on another node."""
@@ -197,16 +253,25 @@ class Acceptance:
             return Seen(has_other_files=False)
         return Seen(await self._disk.has_files(look.place.path))
 
-    async def _require_copy(self, path: str, holder: str, basis: Basis) -> None:
+    async def _original(self, path: str, basis: Basis) -> str:
+        """Return the digest of the accepted directory, to which no service may write any more."""
+        node = self._node
         self._require_stopped(basis.services)
+        record = self._keeper.record_of(path)
+        # Only the leader knows that a service no longer writes to a share.
+        asked = (record and record.holder) or node.leader_id or node.node_id
+        compare = Compare(path, basis)
         try:
-            there = await self._node.calls.ask(
-                holder, COMPARE, Compare(path, basis), DIGEST_SECONDS
-            )
+            if asked == node.node_id:
+                return (await self._compare(asked, compare)).value
+            return (await node.calls.ask(asked, COMPARE, compare, DIGEST_SECONDS)).value
         except NefiaError as error:
-            why = f"{path} cannot be compared with {holder}: {error.message}"
+            why = f"{path} cannot be compared with {asked}: {error.message}"
             raise _loss(why, "try again once that has passed") from None
-        if await self._disk.digest(path) != there.value:
+
+    async def _require_copy(self, path: str, holder: str, basis: Basis) -> None:
+        original = await self._original(path, basis)
+        if await self._disk.digest(path) != original:
             raise _loss(
                 f"{path} differs from the directory on {holder}, in contents, modes or owners",
                 "copy it with rsync -ac --delete",
@@ -222,7 +287,7 @@ class Acceptance:
             )
 
     async def _compare(self, _peer: str, compare: Compare) -> Digest:
-        """Answer as the holder."""
+        """Answer as the holder, or for a share as the leader."""
         node = self._node
         path = compare.path
         await node.replica.until(lambda: self._holds(compare.basis), CATCH_UP_SECONDS)
@@ -237,7 +302,7 @@ class Acceptance:
             if may_write and each.state != "stopped":
                 raise Conflict(f"{each.name} is still {each.state} there")
         record = self._keeper.record_of(path)
-        is_holder = record and record.holder == node.node_id
+        is_holder = record and not record.is_void and record.holder in ("", node.node_id)
         if not (record and is_holder and await self._has_token(path, record)):
             raise Conflict("it has lost the directory that was accepted")
         return Digest(await self._disk.digest(path))
@@ -264,8 +329,17 @@ class Acceptance:
         ]
         for each in commands:
             each.check()
-        requests = self._node.placement_requests
-        await requests.commit_unless(lambda: self._require_basis(record.basis), commands)
+
+        def require_unchanged() -> None:
+            self._require_basis(record.basis)
+            if left_behind(self._node.machine.service_lease, record.layout) != record.left:
+                raise Conflict("a service has started on other data meanwhile", hint="try again")
+
+        def all_commands() -> Iterator[Remember]:
+            yield from commands
+            yield from noting_leave(self._node.machine.service_lease, record.layout)
+
+        await self._node.placement_requests.commit_unless(require_unchanged, all_commands())
         for place in record.places:
             await self._node.history.record(DataAccepted(place.path, record.accepts_loss), peer)
         return Recorded()

@@ -12,9 +12,11 @@ from contextlib import suppress
 from functools import partial
 
 from nefia.api.remarks import Remark
+from nefia.api.remarks.causes import FailedCheck
 from nefia.api.remarks.data import (
     DataElsewhere,
     DataFault,
+    DataLeft,
     DataMissing,
     DataNotAccepted,
     DataPinned,
@@ -22,21 +24,23 @@ from nefia.api.remarks.data import (
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NefiaError
 from nefia.config import ServiceConfig
-from nefia.config.data_places import Place, has_places
+from nefia.config.data_places import Place, has_places, layout_of, may_have_places
 from nefia.config.kinds import kind_of
 from nefia.node.node import Node
 from nefia.node.placement.member_health import ROLE
 from nefia.services.checks.eligibility import Condition
 from nefia.services.data.disk import Disk
 from nefia.services.interface import DataSource
-from nefia.state.cluster.data import DataRecord, record_of
+from nefia.state.cluster.data import USES, DataRecord, left_behind, noting_start, record_of, uses_of
 
+CHECK = "data"
 CHECK_SECONDS = 1.0
 MISSING_CHECKS = 3
 """A share that fails this many checks in a row makes the node ineligible."""
 SWITCHOVER_SECONDS = 10.0
 """How long a service may go on after its data has got another holder. A switchover to that node
 usually stops it first, and more gently."""
+RELOADED = "the configuration has changed"
 
 
 class DataKeeper(DataSource):
@@ -45,14 +49,14 @@ class DataKeeper(DataSource):
         self._clock = clock
         self.disk = disk
         self._services: dict[str, ServiceConfig] = {}
-        """The services that have `data` or `shared_data`."""
+        """The services of the kinds that can have `data` or `shared_data`."""
         self._places: dict[str, list[Place]] = {}
         """Their directories, once known. For a project, Compose has to be asked."""
         self._refusals: dict[str, DataFault] = {}
         """Why the last start of a service was refused, for as long as that holds."""
 
     def configure(self, services: Sequence[ServiceConfig]) -> None:
-        self._services = {each.name: each for each in services if has_places(each)}
+        self._services = {each.name: each for each in services if may_have_places(each)}
         self._places = {}
         self._refusals = {}
 
@@ -61,16 +65,7 @@ class DataKeeper(DataSource):
 
     async def declared(self) -> dict[str, list[Place]]:
         """Return the directories of each service. Raises NefiaError."""
-        return {name: await self._places_of(name) for name in self._services}
-
-    async def replaced_by(self, place: Place) -> list[tuple[str, Place]]:
-        """Return each service with the directory for which its edited files now name `place`."""
-        found = []
-        for name, service in [*self._services.items()]:
-            loaded, now = await self._places_of(name), await self.disk.places_of(service)
-            if place in now and place not in loaded:
-                found += [(name, each) for each in loaded if each not in now]
-        return found
+        return {name: await self._places_of(name) for name in [*self._services]}
 
     async def _places_of(self, name: str, *, afresh: bool = False) -> list[Place]:
         """A project's files may name another volume by now, so a start has to ask `afresh`."""
@@ -82,11 +77,27 @@ class DataKeeper(DataSource):
     # The start.
 
     async def examine(self, name: str) -> str:
-        if fault := await self._fault(name, afresh=True):
+        services = self._services
+        fault = await self._fault(name, afresh=True)
+        if services is not self._services:
+            return RELOADED
+        if fault:
             self._refusals[name] = fault
-        return str(fault or "")
+            return str(fault)
+        lease = self._node.machine.service_lease
+        layout = self._layout()
+        if name not in layout or uses_of(lease).get(name) == {*layout[name]}:
+            return ""
+        try:
+            commands = noting_start(lease, layout, name)
+            await self._node.placement_requests.commit_unless(lambda: None, commands)
+        except NefiaError as error:
+            return f"its directories cannot be recorded: {error.message}"
+        return await self.examine(name) if services is self._services else RELOADED
 
     def obstacle(self, name: str) -> str:
+        if isinstance(self._refusals.get(name), DataLeft) and not self._left(name):
+            del self._refusals[name]
         return str(self._refusals.get(name, ""))
 
     async def _fault(self, name: str, *, afresh: bool) -> DataFault | None:
@@ -94,10 +105,22 @@ class DataKeeper(DataSource):
             places = await self._places_of(name, afresh=afresh)
         except NefiaError as error:
             return DataMissing(name, self._node.node_id, "its volumes", error.message)
+        for other in [*self._services] if afresh else ():
+            with suppress(NefiaError):  # That service's own start reports it.
+                await self._places_of(other)
         for place in places:
             if fault := await self._fault_of(name, place):
-                return fault
-        return None
+                return self._left(name) or fault
+        return self._left(name)
+
+    def _layout(self) -> dict[str, list[str]]:
+        """A project whose volumes cannot be found counts as unchanged."""
+        uses = uses_of(self._node.machine.service_lease)
+        return {name: [*uses.get(name, ())] for name in self._services} | layout_of(self._places)
+
+    def _left(self, name: str) -> DataLeft | None:
+        left = left_behind(self._node.machine.service_lease, self._layout()).get(name, {})
+        return DataLeft(name, *min(left.items())) if left else None
 
     async def _fault_of(self, name: str, place: Place) -> DataFault | None:
         node_id = self._node.node_id
@@ -105,8 +128,10 @@ class DataKeeper(DataSource):
         if record is None or record.is_shared != place.is_shared:
             return DataNotAccepted(name, place.path)
         if record.is_void:
-            return DataNotAccepted(name, place.path, is_after_recovery=True)
+            return DataNotAccepted(name, place.path, is_after_recovery=not record.is_left)
         if record.holder not in ("", node_id):
+            if self._misses_data(record.holder, name):
+                return DataMissing(name, record.holder, place.path)
             return DataElsewhere(name, record.holder)
         try:
             if not await self.disk.has_mark(place, record.token):
@@ -115,6 +140,11 @@ class DataKeeper(DataSource):
             return DataMissing(name, node_id, place.path, error.message)
         return None
 
+    def _misses_data(self, holder: str, name: str) -> bool:
+        health = self._node.member_health
+        report = health.report_of(holder) if holder in health.connected() else None
+        return report is not None and FailedCheck(CHECK, name) in report.failing
+
     async def until_moved(self, name: str) -> str:
         while not (holder := self._other_holder(name)):
             await sleep(self._clock, CHECK_SECONDS)
@@ -122,7 +152,11 @@ class DataKeeper(DataSource):
         return f"its data is now on {holder}"
 
     def has_data(self, name: str) -> bool:
-        return name in self._services
+        """A service without the keys may have had them, also under another name."""
+        if name not in self._services:
+            return False
+        lease = self._node.machine.service_lease
+        return has_places(self._services[name]) or bool(lease.remembered(USES))
 
     # Who should lead.
 
@@ -145,7 +179,7 @@ class DataKeeper(DataSource):
         for each in services:
             if has_places(each):
                 ask = partial(self._why_missing, each.name, may_be_mounted=may_be_mounted)
-                yield Condition("data", each.name, ask, CHECK_SECONDS, MISSING_CHECKS, successes=1)
+                yield Condition(CHECK, each.name, ask, CHECK_SECONDS, MISSING_CHECKS, successes=1)
             may_be_mounted = may_be_mounted or kind_of(each).may_mount
 
     async def _why_no_holder(self, pinned: list[str]) -> str:
@@ -166,7 +200,8 @@ class DataKeeper(DataSource):
             self._refusals.pop(name, None)
         if may_be_mounted and name not in self._refusals:
             return ""
-        return fault.fact() if isinstance(fault, DataMissing) else ""
+        is_here = isinstance(fault, DataMissing) and fault.node == self._node.node_id
+        return fault.fact() if fault and is_here else ""
 
     def remarks(self) -> Iterator[Remark]:
         stopped = self._node.member_health.placement.stopped

@@ -2,12 +2,16 @@
 
 The records are `Remember` values, keyed by the directory's path. So they outlast a rename or a
 rollback of their service, and `snapshot restore`, which takes no data back either.
+
+The cluster also records which directories each service has started on. So it notices a service
+that would leave its data, whether by a push, a reload, a restart or an edited Compose file.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from hashlib import sha256
+from typing import TypeAlias
 
 import msgspec
 
@@ -16,6 +20,11 @@ from nefia.state.cluster.service_lease import OWN_PREFIX, ServiceLease
 from nefia.state.commands import Remember
 
 DATA = f"{OWN_PREFIX}data"
+USES = f"{OWN_PREFIX}data-of"
+"""By service, a JSON list of the directories that it has started on."""
+
+Layout: TypeAlias = Mapping[str, Collection[str]]
+"""The directories that each service declares, even if there are none."""
 
 
 class DataRecord(msgspec.Struct, frozen=True):
@@ -25,6 +34,8 @@ class DataRecord(msgspec.Struct, frozen=True):
     """The node that has the directory, or "" for a share."""
     is_void: bool = False
     """The cluster was recovered or restored since, and may have forgotten a later record."""
+    is_left: bool = False
+    """It is void for another reason: its services have gone on without it."""
 
     @property
     def is_shared(self) -> bool:
@@ -47,6 +58,66 @@ def all_records(lease: ServiceLease) -> dict[str, DataRecord]:
 def void_after_recovery(lease: ServiceLease, now: int) -> None:
     for path, record in all_records(lease).items():
         lease.remember(msgspec.structs.replace(record, is_void=True).stored_for(path), now)
+
+
+def _short(paths: Iterable[str]) -> set[str]:
+    """A value has no room for a hundred long paths, so it has their digests."""
+    return {sha256(each.encode()).hexdigest()[:16] for each in paths}
+
+
+def _use(name: str, paths: Iterable[str]) -> Remember:
+    return Remember(USES, name, msgspec.json.encode(sorted(_short(paths))).decode())
+
+
+def uses_of(lease: ServiceLease) -> dict[str, set[str]]:
+    """Return the directories that each service has started on, also for a removed service."""
+    paths = {short: path for path in lease.remembered(DATA) for short in _short([path])}
+    return {
+        name: {paths[each] for each in msgspec.json.decode(value) if each in paths}
+        for name, value in lease.remembered(USES).items()
+    }
+
+
+def left_behind(lease: ServiceLease, layout: Layout) -> dict[str, dict[str, str]]:
+    """Return the directories that each service would leave, with the service that has used each.
+
+    Suppose that `shop` is gone, that nobody declares its directory, and that `store` is new. Then
+    `store` may be `shop` under another name, so it leaves that directory too.
+    """
+    uses = uses_of(lease)
+    declared = {path for paths in layout.values() for path in paths}
+    orphans = {path: old for old in uses if old not in layout for path in uses[old] - declared}
+    found = {}
+    for name, paths in layout.items():
+        if uses.get(name) != {*paths}:
+            dropped = uses.get(name, set()) - {*paths}
+            found[name] = orphans | dict.fromkeys(dropped, name)
+    return {name: left for name, left in found.items() if left}
+
+
+def noting_start(lease: ServiceLease, layout: Layout, name: str) -> Iterator[Remember]:
+    """Record that `name`, which leaves no directory, is about to start."""
+    uses = uses_of(lease)
+    uses[name] = uses.get(name, set()) | {*layout[name]}
+    yield _use(name, uses[name])
+    # These must not pass for new when a service with data is removed later.
+    yield from (_use(each, ()) for each in layout if each not in uses and not layout[each])
+    in_use = {path for each in layout for path in uses.get(each, ())}
+    for old in uses:
+        if old not in layout and uses[old] <= in_use:
+            yield Remember(USES, old, "")
+
+
+def noting_leave(lease: ServiceLease, layout: Layout) -> Iterator[Remember]:
+    """Record that the services may leave what `left_behind` returns. Nobody returns to it."""
+    left = left_behind(lease, layout)
+    uses = uses_of(lease)
+    paths = {path for each in left.values() for path in each}
+    yield from (_use(name, layout[name]) for name in left)
+    yield from (Remember(USES, old, "") for old in uses if old not in layout and uses[old] & paths)
+    for path, record in all_records(lease).items():
+        if path in paths and not any(path in each for each in layout.values()):
+            yield msgspec.structs.replace(record, is_void=True, is_left=True).stored_for(path)
 
 
 def basis_of(lease: ServiceLease, services: Iterable[str]) -> str:

@@ -6,14 +6,14 @@ import pytest
 from attrs import evolve
 
 from nefia.base.errors import Conflict, NewerFormat
-from nefia.state.cluster.data import DataRecord
+from nefia.state.cluster.data import DataRecord, noting_start
 from tests.config.pushed_files import open_directory as open_directory
 from tests.node.push.machines import machines as machines
 
 
-def add_service(machines, keys):
+def add_service(machines, keys, name="shop"):
     with (machines.directory("n1") / "nefia.yaml").open("a") as file:
-        file.write(f"  - {{name: shop, kind: command, run: ['true'], {keys}}}\n")
+        file.write(f"  - {{name: {name}, kind: command, run: ['true'], {keys}}}\n")
 
 
 async def test_each_directory_needs_a_record_of_its_kind_and_all_one_holder(machines):
@@ -36,22 +36,29 @@ async def test_each_directory_needs_a_record_of_its_kind_and_all_one_holder(mach
     await machines.check("n1")
 
 
-async def test_a_service_gives_up_its_data_only_by_force(machines):
+async def test_a_service_does_not_leave_the_directory_that_it_has_started_on(machines):
     await machines.form("n1", "n2")
     await machines.until(lambda: machines.starts)
-    await machines.up["n1"].node.replica.change(DataRecord("token", "n1").stored_for("/var/lib/a"))
+    node = machines.up["n1"].node
+    await node.replica.change(DataRecord("token", "n1").stored_for("/var/lib/a"))
     for keys in ("data: []", "data: [/var/lib/a/]"):
         machines.edit("n1", "first")
         add_service(machines, keys)
         await machines.push("n1")
-    with pytest.raises(Conflict, match="no longer have /var/lib/a"):
-        await machines.check("n1", rollback_of="1")
-    await machines.check("n1", rollback_of="1", force=True)
+    layout = {each.name: [] for each in node.services.status()} | {"shop": ["/var/lib/a"]}
+    for command in noting_start(node.machine.service_lease, layout, "shop"):
+        await node.replica.change(command)
+    with pytest.raises(Conflict, match="shop has its data in /var/lib/a"):
+        await machines.check("n1", rollback_of="1", force=True)
 
     machines.edit("n1", "first")
     await machines.check("n1")  # The service goes with its data.
     add_service(machines, "accept_local_data: [/var/lib/a]")
-    with pytest.raises(Conflict, match="no longer have /var/lib/a"):
+    with pytest.raises(Conflict, match="shop has its data in /var/lib/a"):
+        await machines.check("n1")
+    machines.edit("n1", "first")
+    add_service(machines, "data: []", name="store")
+    with pytest.raises(Conflict, match="store may be shop under another name"):
         await machines.check("n1")
 
 

@@ -140,6 +140,16 @@ def test_a_project_with_a_volume_in_data_runs_only_on_its_holder(site):
     at_leisure(lambda: holder.succeeds("docker exec db-web-1 ls /rows/first"), "it has its data")
     holder.type("nefia cluster transfer-leader", fails=True)
     assert not any(machine.containers() for machine in site.others(holder))
+
+    holder.write("srv/db/compose.yaml", f"name: renamed\n{text}")
+    assert "db has its data in" in holder.type(PUSH, fails=True)
+    assert "db has its data in" in holder.type("nefia data accept", fails=True)
+    holder.write("srv/db/compose.yaml", text)
+
+    # The next test's project could be this one under another name.
+    set_services(holder, "services: [{name: next, kind: command, run: [sleep, infinity]}]\n")
+    assert "may be db under another name" in holder.type(PUSH, fails=True)
+    holder.type("nefia data accept --accept-loss")
     set_services(holder, "services: []\n")
     holder.type(PUSH)
 

@@ -19,6 +19,7 @@ from tests.waiting import at_leisure, repeating
 PAGE = "docs/guides/data.md"
 PINNED = section(PAGE, "Data on one machine")
 [MOVE] = section(PAGE, "Move the data")
+[CHANGE] = section(PAGE, "Change the directory")
 [ACCEPT_LOSS] = section(PAGE, "When the data is lost")
 SHARED = section(PAGE, "A share")
 LITESTREAM = section(PAGE, "SQLite with Litestream")

@@ -77,6 +77,36 @@ def test_data_on_one_machine_by_the_guide(site):
     assert customer.losses == []
 
 
+def test_a_service_changes_its_directory_by_the_guide(site):
+    holder = site.leader()
+
+    def declare(keys):
+        service = f"{{name: shop, kind: command, run: [sleep, infinity], {keys}}}"
+        set_services(holder, f"services:\n  - {service}\n")
+
+    holder.type("mkdir /var/lib/old /var/lib/new && echo 1 > /var/lib/old/rows")
+    declare("data: [/var/lib/old]")
+    holder.type(f"nefia data accept && {PUSH}")
+    await_check(site)
+
+    declare("data: [/var/lib/new]")
+    assert "has its data in /var/lib/old" in holder.type(f"{PUSH} --force", fails=True)
+    holder.type("nefia service stop shop")
+    assert "other contents" in holder.type("nefia data accept", fails=True)
+    holder.type("rsync -ac --delete /var/lib/old/ /var/lib/new/")
+    type_block(holder, shop.CHANGE)
+    await_check(site)
+    told = holder.type("nefia config rollback --yes --force", fails=True)
+    assert "has its data in /var/lib/new" in told
+
+    declare("accept_local_data: [/var/lib/old]")
+    assert "has its data in /var/lib/new" in holder.type("nefia data accept", fails=True)
+    holder.type("systemctl reload nefia")
+    await_fault(site, "data_left")
+    holder.type(f"nefia data accept --accept-loss && {PUSH}")
+    await_check(site)
+
+
 def test_the_printed_lines_work_with_any_path(site, pytestconfig):
     random = Random(pytestconfig.option.seed)
     leader = site.leader()
@@ -91,7 +121,6 @@ def test_the_printed_lines_work_with_any_path(site, pytestconfig):
     for path in paths:
         leader.type(f"rm -r {shlex.quote(path)} && mkdir {shlex.quote(path)}")
         leader.type("nefia service restart odd")
-        leader = site.leader()
         leader.type(pasted(await_fault(site, "data_missing"), "nefia data accept"))
         at_leisure(leader.runs_services, "it runs again")
 
@@ -164,7 +193,8 @@ class Operator:
         """The backup names the first machine as the holder, whose copy may be old by now."""
         for machine in self.site.machines:
             self._empty(machine)
-        self.first.type("nefia restore /root/nefia.age --identity /root/backup.key --yes")
+        told = self.first.type("nefia restore /root/nefia.age --identity /root/backup.key --yes")
+        assert "nefia data accept --accept-loss" in told
         self._grow()
 
     def recover(self):
@@ -173,7 +203,8 @@ class Operator:
             self._empty(machine)
         lost = " ".join(f"--lost {each}" for each in others)
         self.first.type("systemctl stop nefia")
-        self.first.type(f"nefia cluster recover {lost} --reason trial")
+        told = self.first.type(f"nefia cluster recover {lost} --reason trial")
+        assert "nefia data accept --accept-loss" in told
         self._grow()
 
     def _empty(self, machine):
