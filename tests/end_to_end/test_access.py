@@ -209,7 +209,7 @@ def test_a_failover_amid_applies_keeps_what_both_policies_agree_on(site: Site) -
         while not is_over.is_set():
             for daemon in site.cluster.running:
                 while not is_over.is_set() and daemon.ask(
-                    "tunnel_access_apply", policy=next(policies)
+                    "tunnel_access_apply", policy=next(policies), overwrite=True
                 ):
                     applied.append(daemon)
             is_over.wait(0.05)

@@ -379,7 +379,7 @@ def access_policy(reader: Reader, site: Site) -> None:
     leader.install("/run/home/access.yaml", reader.take().text)
     assert "because finance may reach payroll" in reader.type(reader.take(), leader)
     # The expectations would bind the pages that follow.
-    leader.call("tunnel_access_apply", policy={"default": "any"})
+    leader.call("tunnel_access_apply", policy={"default": "any"}, overwrite=True)
     leader.call("tunnel_access_off")
 
 

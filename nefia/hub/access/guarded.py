@@ -91,6 +91,9 @@ def reopened(
         return None
     groups = {it for policy in (earlier, present, new) for it in flatten(policy).by_group}
     shifts = [Shift(group, group) for group in sorted({*groups, ""})]
+    found = differences(terrain, present, new, shifts)
+    if not any(guarded_gains(terrain, present, present, found)):
+        return None
     vacated = Block(_vacated(earlier, present, new), ALL_PORTS)
     closed: defaultdict[str, list[Block]] = defaultdict(list)
     for each in differences(terrain, present, earlier, shifts):
@@ -98,7 +101,7 @@ def reopened(
             closed[each.group] += without([each.block], [vacated])
     regained = [
         each._replace(block=part)
-        for each in differences(terrain, present, new, shifts)
+        for each in found
         for part in within([each.block], closed[each.group])
     ]
     return next(guarded_gains(terrain, present, present, regained), None)

@@ -188,7 +188,7 @@ class RuleAdmin:
         self, file: api.AccessApply, survey: Survey, plan: Plan
     ) -> None:
         base = self._base(plan.service)
-        if base and not file.overwrite:
+        if base and plan.effect.guarded and not file.overwrite:
             await self._hubs.in_thread(
                 lambda: unseen.require_still_closed(
                     file, base, survey.terrain, plan.before, plan.after

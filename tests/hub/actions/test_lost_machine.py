@@ -47,7 +47,7 @@ async def make_everything(office, node_id):
 
     await ask("tunnel_add", service="wg0", name=f"{node_id}-added", public_key=new_key())
     await Visitor(office, secret_in(await ask("tunnel_invite", name=f"{node_id}-guest"))).use()
-    await ask("tunnel_invite", name=f"{node_id}-invited")
+    await ask("tunnel_invite", name=f"{node_id}-invited", person=f"{node_id}-guest")
     await link(f"{node_id}-unused")
     device = Authenticator(office)
     await device.sign_in((await link(f"{node_id}-key", passkey=True)).secret)
