@@ -108,7 +108,7 @@ def test_a_missing_directory_above_is_as_closed_as_at_the_source(pair: Pair) -> 
     install(pair.config, [new])
     assert (pair.target / "private").stat().st_mode & 0o777 == 0o700
     assert (pair.target / "main.cfg").read_text() == "old"
-    assert not new.is_public(new.paths[0])
+    assert new.paths[0] not in new.public_entries()
 
 
 def test_a_file_that_is_secret_by_its_targets_directory_is_not_public(pair: Pair) -> None:
@@ -120,7 +120,7 @@ def test_a_file_that_is_secret_by_its_targets_directory_is_not_public(pair: Pair
         (pair.source / "private").chmod(mode)
         [new] = collect(configure(pair.source.parent, files=[pair.source / "key"]))
         inner = {path: it for path, it in new.parents.items() if path.endswith("private")}
-        assert replace(new, parents=inner).is_public(new.paths[0]) == is_public
+        assert (new.paths[0] in replace(new, parents=inner).public_entries()) == is_public
 
 
 def test_a_units_gate_is_neither_copied_nor_deleted(pair: Pair) -> None:

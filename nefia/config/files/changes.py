@@ -15,7 +15,7 @@ from nefia.base.errors import InvalidConfiguration, Permission
 from nefia.config.files.data import DataFinder, DataRules
 from nefia.config.files.places import failing_as, normal, opened, real_path
 from nefia.config.files.reading import Reader, directories_above, narrowed
-from nefia.config.files.sets import MODES, Entry, FileSet, is_copied_with
+from nefia.config.files.sets import MODES, Entry, FileSet, is_copied_with, rebased
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import require_no_keys
 
@@ -121,7 +121,7 @@ def _below(files: FileSet, path: str, real: Path) -> dict[Path, Entry]:
         if is_copied_with(path, normal(name)):
             if not _is_valid(files, name, is_top=name == path):
                 raise InvalidConfiguration(f"the services' files have an invalid entry for {name}")
-            found[real / Path(name).relative_to(path)] = entry
+            found[Path(rebased(name, path, str(real)))] = entry
     return found
 
 

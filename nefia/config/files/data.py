@@ -26,10 +26,10 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from attrs import asdict, frozen
+from attrs import asdict, field, frozen
 
 from nefia.config.files.named import with_named_files
-from nefia.config.files.sets import Entry
+from nefia.config.files.sets import Entry, is_within
 from nefia.config.schema.data import DATA_KEYS
 from nefia.config.schema.service_base import ServiceBase
 from nefia.config.schema.top_level import MAX_SERVICES
@@ -47,7 +47,7 @@ class DataRules:
     The users of all services count, since one service often lists the code that others run.
     """
 
-    users: dict[str, frozenset[str]]
+    users: dict[str, frozenset[str]] = field(hash=False)
     """For each user but root, the names under which it gets rights, such as `group:www-data`."""
     accepted: frozenset[Path]
     """The real paths that are declared as data."""
@@ -193,7 +193,7 @@ class DataFinder:
     def _is_accepted(self, path: Path) -> bool:
         if not self.rules.accepted or path in self.rules.own_files:
             return False
-        return any(map(path.is_relative_to, self.rules.accepted))
+        return any(is_within(str(path), str(top)) for top in self.rules.accepted)
 
     def _is_journal(self, path: Path) -> bool:
         if not path.name.endswith(_JOURNALS):

@@ -33,7 +33,17 @@ from nefia.config.files.places import (
     resolve,
 )
 from nefia.config.files.readers import as_copied, effective
-from nefia.config.files.sets import BYTECODE, MAX_BYTES, MAX_ENTRIES, MODES, Entry, FileSet
+from nefia.config.files.sets import (
+    BYTECODE,
+    MAX_BYTES,
+    MAX_ENTRIES,
+    MODES,
+    Entry,
+    FileSet,
+    is_within,
+    rebased,
+)
+from nefia.config.files.stamps import remembered
 from nefia.config.schema.service_base import ServiceBase
 from nefia.config.schema.systemd import DROP_IN_NAME
 from nefia.config.schema.top_level import Config
@@ -157,7 +167,7 @@ def directories_within(files: FileSet, path: str, real: Path) -> dict[Path, Entr
     return {
         real / Path(name).relative_to(path): entry
         for name, entry in files.entries.items()
-        if entry.kind == "directory" and Path(name).is_relative_to(path)
+        if entry.kind == "directory" and is_within(name, path)
     }
 
 
@@ -178,7 +188,11 @@ def digests(paths: Sequence[str], services: Iterable[ServiceBase]) -> dict[str, 
     """
     if not paths:
         return {}
-    reader = Reader(DataFinder(DataRules.of(services)), is_lenient=True)
+    return dict(remembered(paths, _digests, tuple(paths), DataRules.of(services)))
+
+
+def _digests(paths: Sequence[str], rules: DataRules) -> dict[str, bytes]:
+    reader = Reader(DataFinder(rules), is_lenient=True)
     found = {}
     for path in paths:
         tree: dict[str, Entry] | str
@@ -220,10 +234,11 @@ class Reader:
 
         Raises NefiaError and OSError.
         """
+        top = str(Path(path))
         with suppress(FileNotFoundError), opened(real.parent) as parent:
             os.lstat(real.name, dir_fd=parent)
             found = self._walk(parent, real, 0)
-            return {str(path / each.relative_to(real)): entry for each, entry in found}
+            return {rebased(str(each), str(real), top): entry for each, entry in found}
         return {}
 
     def parent(self, path: Path) -> Entry:
@@ -266,7 +281,6 @@ class Reader:
         by_acl = []
         try:
             found = os.lstat(real.name, dir_fd=parent)
-            entry = self._entry(found, start)
             if stat.S_ISREG(found.st_mode) or stat.S_ISDIR(found.st_mode):
                 with ExitStack() as closing:
                     descriptor = os.open(real.name, _READING, dir_fd=parent)
@@ -277,6 +291,8 @@ class Reader:
                     uids, gids = acl.named_writers(descriptor)
                 by_acl += [f"user:{self._user(uid)}" for uid in uids]
                 by_acl += [f"group:{self._group(gid)}" for gid in gids]
+            else:
+                entry = self._entry(found, start)
         except FileNotFoundError:  # The service has just deleted it, as SQLite does with a journal.
             return True
         except OSError:  # Reading it reports the error.
@@ -287,7 +303,10 @@ class Reader:
         with open(os.open(real.name, _READING, dir_fd=parent), "rb") as file:
             found = os.fstat(file.fileno())
             _require_ordinary(real, found)
-            content = file.read(self._bytes_left + 1)
+            # `read` allocates all that it is asked for, and few files are larger than they say.
+            content = file.read(min(found.st_size, self._bytes_left) + 1)
+            if len(content) > found.st_size:
+                content += file.read(self._bytes_left)
             self._bytes_left -= len(content)
             if self._bytes_left < 0:
                 raise _too_large(real, format_size(MAX_BYTES))

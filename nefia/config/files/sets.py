@@ -14,6 +14,7 @@ import os
 import re
 import stat
 from collections.abc import Iterable
+from functools import cache
 from pathlib import Path
 from typing import Literal
 
@@ -99,19 +100,24 @@ class FileSet(msgspec.Struct, frozen=True):
             return Path(os.fsdecode(self.parents[path].content))
         return Path(path)
 
-    def is_public(self, path: str) -> bool:
-        """Return whether every user may read the entry at `path`, and search its directories.
+    def public_entries(self) -> set[str]:
+        """Return the entries that every user may read, and whose directories all may search.
 
-        A parent that is above none of `paths` is above the target of some symlink. The entry may
+        A parent that is above none of `paths` is above the target of some symlink. An entry may
         lie behind that symlink, so such a parent has to be open too.
         """
         known = self.parents | self.entries
-        if not known[path].mode & stat.S_IROTH:
-            return False
-        directories = [known[name] for name in _parents_of([Path(path)]) if name in known]
         above_targets = self.parents.keys() - self._above_paths()
-        directories += [self.parents[name] for name in above_targets]
-        return all(directory.mode & stat.S_IXOTH for directory in directories)
+        if not all(self.parents[name].mode & stat.S_IXOTH for name in above_targets):
+            return set()
+
+        @cache
+        def is_open(directory: str) -> bool:
+            above = _parents_of([Path(directory)]) | {directory}
+            return all(known[name].mode & stat.S_IXOTH for name in above if name in known)
+
+        readable = (path for path, entry in self.entries.items() if entry.mode & stat.S_IROTH)
+        return {path for path in readable if is_open(str(Path(path).parent))}
 
     def without_bytecode(self) -> FileSet:
         """Return the set without the `BYTECODE` that nefia 0.8.0 and earlier have copied."""
@@ -171,7 +177,18 @@ def contents_of(sets: Iterable[FileSet]) -> dict[str, bytes]:
 
 def is_copied_with(top: str, name: str) -> bool:
     """Return whether the entry `name` belongs to `top`, which is a path of `files:`."""
-    return Path(name).is_relative_to(top) and BYTECODE not in Path(name).relative_to(top).parts
+    return is_within(name, top) and BYTECODE not in name.removeprefix(top).split("/")
+
+
+def is_within(path: str, top: str) -> bool:
+    """Like `Path.is_relative_to` for normal paths. pathlib is too slow for each of many entries."""
+    return path == top or path.startswith(top.removesuffix("/") + "/")
+
+
+def rebased(path: str, top: str, new_top: str) -> str:
+    """Return a normal path that `is_within` `top` as if that were `new_top`."""
+    rest = path.removeprefix(top).removeprefix("/")
+    return os.path.join(new_top, rest) if rest else new_top
 
 
 def _parents_of(paths: Iterable[Path]) -> set[str]:

@@ -21,7 +21,8 @@ from nefia.base.errors import InvalidConfiguration, NefiaError
 from nefia.config.files.data import ACCEPTED, DATABASE, DataFinder, DataRules
 from nefia.config.files.places import failing_as, normal, resolve
 from nefia.config.files.reading import Reader
-from nefia.config.files.sets import Entry, FileSet, is_copied_with
+from nefia.config.files.sets import Entry, FileSet, is_copied_with, rebased
+from nefia.config.files.stamps import remembered
 from nefia.config.schema.service_base import ServiceBase
 from nefia.config.schema.top_level import Config
 
@@ -31,16 +32,22 @@ MAX_NAMED = 10
 
 def data_in_files(services: Sequence[ServiceBase]) -> list[DataInFiles]:
     """Return the data among the `files:` on this machine."""
+    listed = tuple((each.name, path) for each in services for path in each.all_files)
+    paths = [path for _, path in listed]
+    return list(remembered(paths, _data_in, listed, DataRules.of(services)))
+
+
+def _data_in(listed: Iterable[tuple[str, str]], rules: DataRules) -> list[DataInFiles]:
+    """`listed` has each path of `files:` after the name of its service."""
     found: list[DataInFiles] = []
-    finder = DataFinder(DataRules.of(services))
-    for service in services:
-        for path in service.all_files:
-            with suppress(NefiaError, OSError):  # Whoever copies the files reports that.
-                real = resolve(path)
-                try:
-                    Reader(finder, is_lenient=True).tree(path, real)
-                finally:
-                    found += _faults(service.name, real, finder)
+    finder = DataFinder(rules)
+    for service, path in listed:
+        with suppress(NefiaError, OSError):  # Whoever copies the files reports that.
+            real = resolve(path)
+            try:
+                Reader(finder, is_lenient=True).tree(path, real)
+            finally:
+                found += _faults(service, real, finder)
     return found
 
 
@@ -93,10 +100,10 @@ def spare(sets: Sequence[FileSet], rules: DataRules, *, adds_data: bool = False)
             names = [name for name in each.entries if is_copied_with(top, normal(name))]
             with failing_as(top, "read"):
                 tree = _Tree(resolve(normal(top)), here, stored, adds_data)
-                for name in sorted(names, key=Path):
-                    tree.add(tree.top / Path(name).relative_to(top), each.entries[name])
+                for name in sorted(names, key=lambda name: name.split("/")):
+                    tree.add(Path(rebased(name, top, str(tree.top))), each.entries[name])
                     entries.pop(name, None)
-            entries |= {str(top / path.relative_to(tree.top)): it for path, it in tree.result()}
+            entries |= {rebased(str(path), str(tree.top), top): it for path, it in tree.result()}
             result.found += _faults(each.service, tree.top, here)
             result.found += _faults(each.service, tree.top, stored)
             result.doubts += map(str, tree.doubts)

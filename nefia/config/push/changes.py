@@ -206,16 +206,17 @@ def _of_file(file: File, is_tunnel: bool) -> _Side:
 
 
 def _entries(sets: Sequence[FileSet], secret_paths: Container[str]) -> dict[Path, _Side]:
-    return {
-        Path(path): _Side(
-            entry.kind,
-            entry.content,
-            f"mode {entry.mode:04o}, owner {entry.user}:{entry.group}",
-            path in secret_paths or not each.is_public(path) or b"PRIVATE KEY" in entry.content,
-        )
-        for each in sets
-        for path, entry in each.entries.items()
-    }
+    found = {}
+    for each in sets:
+        public = each.public_entries()
+        for path, entry in each.entries.items():
+            found[Path(path)] = _Side(
+                entry.kind,
+                entry.content,
+                f"mode {entry.mode:04o}, owner {entry.user}:{entry.group}",
+                path in secret_paths or path not in public or b"PRIVATE KEY" in entry.content,
+            )
+    return found
 
 
 def _sets(

@@ -10,6 +10,8 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 
+import msgspec
+
 from nefia.base.errors import NefiaError
 from nefia.config.kinds import kind_of
 from nefia.config.push.bundle import Bundle, digest_of
@@ -87,7 +89,9 @@ class Loaded:
 
 def _fingerprint(plan: PushPlan) -> bytes:
     """Return a value that changes with the services and their files, but not with comments."""
-    return digest_of(repr((plan.services(), plan.files, plan.file_sets)).encode())
+    # The `repr` of large sets would hold the interpreter's lock, and with it the heartbeats.
+    settings = repr((plan.services(), plan.files))
+    return digest_of(msgspec.msgpack.encode((settings, plan.file_sets)))
 
 
 def _images_of(config: Config) -> dict[str, object]:

@@ -91,12 +91,13 @@ def _secret_files(backup: Backup, written: Mapping[Path, ArchivedFile]) -> dict[
 
 def _secrets_in_file_sets(backup: Backup) -> dict[Path, bytes]:
     env_files = {each.followed(path) for each in backup.file_sets for path in _env_files(backup)}
+    public = [each.public_entries() for each in backup.file_sets]
     return {
         Path(path): entry.content
-        for each in backup.file_sets
+        for each, readable in zip(backup.file_sets, public, strict=True)
         for path, entry in each.entries.items()
         if entry.kind == "file"
-        if path in env_files or not each.is_public(path) or _KEY.search(entry.content)
+        if path in env_files or path not in readable or _KEY.search(entry.content)
     }
 
 
