@@ -11,11 +11,13 @@ for their drift.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+import os
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 
-from nefia.config.files.sets import contents_of
+from nefia.config.files.sets import contents_of, is_within
 from nefia.config.push.plan import PushPlan
+from nefia.config.schema.service_base import ServiceBase
 
 
 def deleted(
@@ -67,3 +69,12 @@ def _all_files(plan: PushPlan) -> dict[str, bytes]:
 
 def _services(plan: PushPlan) -> dict[str, object]:
     return {str(each.get("name")): each for each in plan.services() if isinstance(each, dict)}
+
+
+def left_behind(running: Iterable[ServiceBase], coming: PushPlan) -> Iterator[str]:
+    """Yield the paths that are here, and that `coming` takes out of a remaining service's files."""
+    names = _services(coming)
+    tops = [top for each in coming.file_sets for top in each.paths]
+    for path in (path for each in running if each.name in names for path in each.files):
+        if os.path.lexists(path) and not any(is_within(path, top) for top in tops):
+            yield path

@@ -23,6 +23,8 @@ DOUBT = "differs, but stays since it may be data: "
 """Precedes a path among the `lines` of a `Check`, which a rollback would not bring back."""
 UNDONE = "was changed here, and that is undone: "
 """Precedes a file or a service among those `lines`: see `config.push.local_changes`."""
+LEFT = "is no longer copied, and stays here: "
+"""Precedes a path among those `lines`, which a service no longer has in its `files:`."""
 
 
 @frozen

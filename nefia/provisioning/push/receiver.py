@@ -314,6 +314,8 @@ class Receiver:
         if lines:
             undone = self._undone(config, present, coming, is_leader)
             lines += (messages.UNDONE + printable(each) for each in undone[:MAX_NAMED])
+            left = local_changes.left_behind(config.services, coming)
+            lines += dict.fromkeys(messages.LEFT + path for path in left)
             lines += dict.fromkeys(f"data {each.path}: stays as it is" for each in spared.found)
         lines += (messages.DOUBT + path for path in spared.doubts[:MAX_NAMED])
         if lines and bundle.rollback_of:

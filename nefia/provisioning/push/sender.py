@@ -10,6 +10,8 @@ and waits for the installations. The push is noted on disk as *pending* until th
 from __future__ import annotations
 
 import math
+import os
+import shlex
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import TypeAlias
@@ -132,6 +134,8 @@ class Sender:
         if not source.force:
             _require_no_doubts(changes)
             _require_nothing_undone(changes)
+        if not (source.force or source.rollback_of):
+            await self._bundles.on_disk(_require_deleted_everywhere, changes)
         absent = [name for name, each in answers.items() if isinstance(each, NefiaError)]
         is_same = drafted.changes == [] and not any(changes.values())
         is_needless = is_same and await self._is_confirmed(version - 1, absent)
@@ -378,6 +382,30 @@ def _require_nothing_undone(changes: Mapping[str, Sequence[str]]) -> None:
             f"and what no push has copied:\n{undone}",
             hint="move a service's data out of its files:, and push an edit from the server that "
             "has it. To discard these changes, add --force to nefia config push or rollback",
+        )
+
+
+def _require_deleted_everywhere(changes: Mapping[str, Sequence[str]]) -> None:
+    """Raise Conflict if a path that this node has deleted would stay on another server. Blocks.
+
+    No push deletes it, since it may be a package's file that nefia has only overwritten.
+    """
+    left = [
+        (name, line.removeprefix(messages.LEFT))
+        for name, lines in changes.items()
+        for line in lines
+        if line.startswith(messages.LEFT)
+    ]
+    commands = [
+        f"  on {name}: rm -r {shlex.quote(path)}"
+        for name, path in left
+        if not os.path.lexists(path)
+    ]
+    if commands:
+        why = "A push deletes nothing outside files:, so a failover would bring that back"
+        raise Conflict(
+            "\n".join(["other servers still have what is deleted here; run", *commands, why]),
+            hint="to keep it there, add --force",
         )
 
 
