@@ -28,6 +28,10 @@ from enum import Enum, auto
 
 from nefia.services.interface import ServiceState
 
+OPERATOR_RESTARTS = "an operator restarts it"
+OPERATOR_STOPS = "an operator stops it"
+"""The reasons for a stop that `nefia service` has asked for."""
+
 
 class Phase(Enum):
     IDLE = auto()

@@ -54,7 +54,7 @@ from nefia.services.interface import (
     UsesFiles,
 )
 from nefia.services.kinds import kind_of
-from nefia.services.phases import Event, Phase
+from nefia.services.phases import OPERATOR_RESTARTS, OPERATOR_STOPS, Event, Phase
 from nefia.services.supervised import Supervised
 from nefia.state.cluster.placement import AUTO_FAILURES
 
@@ -578,10 +578,10 @@ class Supervisor:
             is_wanted = each.name not in stopped and main.name not in stopped
             if each.is_wanted != is_wanted:
                 each.is_wanted = is_wanted
-                self._ask_to_stop(each, f"an operator {'restarts' if is_wanted else 'stops'} it")
+                self._ask_to_stop(each, OPERATOR_RESTARTS if is_wanted else OPERATOR_STOPS)
                 self._advance()
 
-    def restart(self, name: str, reason: str = "an operator restarts it") -> None:
+    def restart(self, name: str, reason: str = OPERATOR_RESTARTS) -> None:
         """Restart a service. If it waits for its next attempt, start it at once.
 
         Raises NotFound and ServiceFailed.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -25,6 +26,7 @@ from nefia.services.compose.keeper import ProjectKeeper
 from nefia.services.guarded import compose_service
 from nefia.services.guarded.compose_service import ComposeService, why_projects_cannot_run
 from nefia.services.interface import Tenure
+from nefia.services.phases import OPERATOR_RESTARTS
 
 SHOP = ComposeConfig(
     name="shop",
@@ -263,6 +265,46 @@ async def test_a_reload_does_not_stop_a_project_that_could_not_start_again(machi
     machine.has_image = False
     with pytest.raises(ServiceFailed, match="docker pull app"):
         await machine.service.refresh()
+
+
+@pytest.fixture
+async def restarted_with_an_edit(machine, tmp_path):
+    """The service has been reloaded, and has crashed after a later edit of its file."""
+    file = tmp_path / "compose.yaml"
+    file.write_text("one")
+    machine.service.config = evolve(SHOP, file=str(file))
+    machine.service._stop = AsyncMock(return_value="")
+    await machine.start()
+    assert machine.service.adopt(machine.service.config)
+    assert await machine.service.refresh()
+    file.write_text("two")
+    assert not machine.service.status().remarks
+    await machine.service.stop("it has failed")
+    await machine.start()
+    [fault] = machine.service.status().remarks
+    assert (fault.code, fault.level) == ("unpushed_files_run", "fault")
+    assert f"{file};" in fault.message
+    return file
+
+
+async def test_the_fault_of_unpushed_files_ends_with_a_push(machine, restarted_with_an_edit):
+    assert machine.service.adopt(machine.service.config)
+    assert await machine.service.refresh()
+    assert not machine.service.status().remarks
+
+
+async def test_it_outlasts_another_crash_unless_the_edit_is_undone(machine, restarted_with_an_edit):
+    await machine.start()
+    assert machine.service.status().remarks
+    restarted_with_an_edit.write_text("one")
+    await machine.start()
+    assert not machine.service.status().remarks
+
+
+async def test_an_operators_restart_applies_the_edit(machine, restarted_with_an_edit):
+    await machine.service.stop(OPERATOR_RESTARTS)
+    await machine.start()
+    assert not machine.service.status().remarks
 
 
 async def test_a_project_restarts_if_a_tag_names_another_image(machine, monkeypatch):

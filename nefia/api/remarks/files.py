@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nefia.api.fields import Public
-from nefia.api.remarks.remark import MachineFault
+from nefia.api.remarks.remark import Fault, MachineFault
 
 
 class DataInFiles(MachineFault, tag="data_in_files"):
@@ -23,3 +23,20 @@ class DataInFiles(MachineFault, tag="data_in_files"):
     """What makes it data, as the rest of a sentence about the path."""
     cure: str
     """How to separate it from the files."""
+
+
+class UnpushedFilesRun(Fault, tag="unpushed_files_run"):
+    """A service has started again by itself, as after a crash, while its files were edited."""
+
+    headline = "{service} runs files that were not pushed"
+    says = "{service} has restarted with changes that no push or reload has applied: {paths}"
+    advice = (
+        "run nefia config push here. If they are not meant to run, undo them and run nefia service "
+        "restart {service:sh}"
+    )
+    remedy = (
+        "Run `nefia config push` on that node, or undo the changes and restart the service. "
+        "Prepare the next version on a standby, where nothing runs it before the push."
+    )
+    service: Public[str]
+    paths: str

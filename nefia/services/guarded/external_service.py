@@ -12,10 +12,12 @@ import trio
 from attrs import evolve
 from msgspec.structs import replace
 
+from nefia.api.remarks.files import UnpushedFilesRun
 from nefia.api.remarks.units import UnitNotReloaded
 from nefia.api.services import BEFORE_START_RUNS, ServiceDetail
 from nefia.base.errors import GuardLost, ServiceFailed
 from nefia.base.secret_files import UnusableFile
+from nefia.base.text import listed
 from nefia.config import ServiceConfig
 from nefia.config.confinement import is_confined
 from nefia.config.environment import with_env_file
@@ -45,6 +47,7 @@ from nefia.services.former_variables import mask_of
 from nefia.services.guarded.hook_script import build_hook_script
 from nefia.services.guarded.promotions import Promotions
 from nefia.services.interface import Remains, Tenure
+from nefia.services.phases import OPERATOR_RESTARTS, OPERATOR_STOPS
 
 if TYPE_CHECKING:
     from nefia.services.compose.keeper import ProjectKeeper
@@ -97,6 +100,11 @@ class ExternalService(Generic[C]):
         self._files: dict[str, bytes] = {}
         """The digests of the `files` that it was started or last reloaded with, also of those that
         another service lists."""
+        self._intended: dict[str, bytes] | None = None
+        """The digests that an operator has last applied, or None if the next start does that."""
+        self._unintended: list[str] = []
+        """The paths that had other digests at its last start. To refuse that start would turn a
+        crash into an outage, so status has a fault."""
         self._reads = trio.CapacityLimiter(MAX_READS)
         self._failed = trio.Event()
         self._failure = ""
@@ -107,7 +115,7 @@ class ExternalService(Generic[C]):
         try:
             await self._take_name()
             self._scripts = await self._script_digests()
-            self._files = await self._file_digests()
+            self._note_files(await self._file_digests())
             config = await self._with_env_file()
             await tenure.sockets.open_for(config)
             environment = tenure.environment("leader", config)
@@ -120,6 +128,13 @@ class ExternalService(Generic[C]):
         if error:
             raise ServiceFailed(f"{self.config.name} did not start: {error}")
         self._guard.send(Ask(self.config.name))
+
+    def _note_files(self, files: dict[str, bytes]) -> None:
+        if self._intended is None:
+            self._intended = files
+        changed = (path for path, it in files.items() if self._intended.get(path, it) != it)
+        self._unintended = [path.removesuffix("/") for path in changed]
+        self._files = files
 
     async def _with_env_file(self) -> ServiceConfig:
         """The guard reads no files, so it gets all variables as `env`. Raises ServiceFailed."""
@@ -175,7 +190,8 @@ class ExternalService(Generic[C]):
 
     async def has_its_files(self) -> bool:
         """Return whether its `files` are unchanged. A path that has left the list is no change."""
-        return (await self._file_digests()).items() <= self._files.items()
+        self._intended = await self._file_digests()  # Only a reload asks.
+        return self._intended.items() <= self._files.items()
 
     async def _read(self, read: Callable[..., T], *arguments: object) -> T:
         """Call `read` in a thread, since disks and user directories may hang."""
@@ -205,6 +221,8 @@ class ExternalService(Generic[C]):
         return self.detail.failure
 
     async def stop(self, reason: str) -> None:
+        if reason in (OPERATOR_RESTARTS, OPERATOR_STOPS):
+            self._intended = None
         try:
             await self._stop(reason)
         except GuardLost:
@@ -228,6 +246,8 @@ class ExternalService(Generic[C]):
         if evolve(config, files=self.config.files, validate=self.config.validate) != self.config:
             return False
         self.config = cast(C, config)
+        self._intended = None
+        self._unintended = []
         return True
 
     async def refresh(self) -> bool:
@@ -238,7 +258,10 @@ class ExternalService(Generic[C]):
         return f"a service of kind {self.config.kind} has nothing to reload"
 
     def status(self) -> ServiceDetail:
-        return self.detail
+        if not self._unintended:
+            return self.detail
+        fault = UnpushedFilesRun(self.config.name, listed(self._unintended))
+        return self.detail.with_remarks(fault)
 
     def has_failed(self, detail: str) -> None:
         self._failure = detail
@@ -327,6 +350,10 @@ class TunnelLink(ExternalService[WireguardConfig]):
             self._index = _index_of(self.config.interface)
         return failure
 
+    def status(self) -> ServiceDetail:
+        """The hub handles reloads itself, so this object cannot tell which files were applied."""
+        return self.detail
+
     def _polled_failure(self) -> str:
         if self.detail.failure:
             return self.detail.failure
@@ -408,11 +435,12 @@ class UnitService(ExternalService[SystemdConfig]):
             self._is_outdated |= not files.items() <= self._files.items()
             raise
         if why_not is None:
-            self._files = files
+            self._intended = None
+            self._note_files(files)
             self._is_outdated = False
         return why_not
 
     def status(self) -> ServiceDetail:
         if self._is_outdated:
-            return self.detail.with_remarks(UnitNotReloaded(self.config.unit))
-        return self.detail
+            return super().status().with_remarks(UnitNotReloaded(self.config.unit))
+        return super().status()
