@@ -10,13 +10,17 @@ GATE = (
     # These two need the whole machine.
     "landing",
     "tests-alone",
-    # The simulators and the tests on daemons have found most bugs. The longest start first, so that
-    # no core is idle at the end.
+    # The simulators and the tests on daemons have found most bugs, and projects and data can do the
+    # most harm. The longest start first, so that no core is idle at the end.
+    "compose-fence-debian",
     "oracle",
     "tests-1",
     "tests-2",
     "seeds-jobs",
+    "compose-life-debian",
     "tests-3",
+    "data",
+    "compose-care-debian",
     "tests-simulated-1:short",
     # What is shipped, and an upgrade.
     "package-bookworm",
@@ -26,7 +30,6 @@ GATE = (
     "guest:short",
     "units:short",
     "programs:short",
-    "compose-fence-debian:short",
     "upgrades-busy",
     # Trials on real daemons, and samples of the long checks.
     "failovers:short",
@@ -40,6 +43,7 @@ GATE = (
     "python-3.14:short",
     "seeds-daemon:short",
     "seeds-kv:short",
+    "seeds-workers:short",
     "seeds-hostile:short",
     "seeds-provisioning:short",
     "seeds-core:short",
