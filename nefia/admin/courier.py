@@ -123,8 +123,9 @@ class Courier:
             self._wait_for_task()
 
     def begin(self) -> Held | None:
-        """Return the next claimed task, whose lease is certain, or None if none is left."""
-        while True:
+        """Return the next claimed task, whose lease is certain, or None if none is to run."""
+        # Without an exchange, a task that is not run would lose an attempt.
+        while not (self._is_stopping() and self._can_exchange):
             with self._lock:
                 now = boot_time()
                 held = self._tasks.next_waiting
@@ -136,7 +137,8 @@ class Courier:
             try:  # The claim has waited for long, or its answer is that to an earlier copy.
                 self._retry(partial(self._extend, held), lambda: not self._is_stopping())
             except _RETRYABLE:
-                return None
+                break
+        return None
 
     def finish(self, held: Held, outcome: Outcome) -> None:
         with self._lock:

@@ -16,6 +16,7 @@ import os
 import signal
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cache, partial
@@ -25,6 +26,8 @@ SIGNAL_EXIT_BASE = 128
 """A shell reports a process that a signal has ended as this plus the signal's number."""
 THREADS_SECONDS = 5
 """How long the program's other threads may delay its end, once the main thread has unwound."""
+REPORT_SECONDS = 1.0
+"""How long the last reports may take, before another Ctrl-C ends the wait for them."""
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
 
 _forking = threading.local()
@@ -65,55 +68,37 @@ def sigterm_deferred(stop: Callable[[], None]) -> Iterator[None]:
 
 
 @contextmanager
-def ctrl_c_deferred(stop: Callable[[], None], is_in_task: Callable[[], bool]) -> Iterator[None]:
-    """Make a first Ctrl-C between tasks call `stop`, and raise KeyboardInterrupt after the block.
+def exits_deferred(stop: Callable[[], None], is_in_task: Callable[[], bool]) -> Iterator[None]:
+    """Between tasks, make Ctrl-C or a handler that exits call `stop`, and raise after the block.
 
-    Python would raise it anywhere, such as between the end of a task and its report. This does
-    nothing outside the main thread, or if the program handles or ignores the signal.
+    Python would raise it anywhere, such as between the end of a task and its report. Within a
+    task, an exit calls `stop` too, since it would pass for the task's own.
     """
-    is_main = threading.current_thread() is threading.main_thread()
-    if not is_main or signal.getsignal(signal.SIGINT) is not signal.default_int_handler:
-        yield
-        return
     pid = os.getpid()
-    was_pressed = False
-
-    def handle(_number: int, _frame: object) -> None:
-        nonlocal was_pressed
-        if was_pressed or is_in_task() or os.getpid() != pid:
-            raise KeyboardInterrupt
-        was_pressed = True
-        stop()
-
-    signal.signal(signal.SIGINT, handle)
-    try:
-        yield
-    finally:
-        if signal.getsignal(signal.SIGINT) is handle:
-            signal.signal(signal.SIGINT, signal.default_int_handler)
-    if was_pressed:
-        raise KeyboardInterrupt
-
-
-@contextmanager
-def exits_noted(stop: Callable[[], None]) -> Iterator[None]:
-    """Call `stop` if the program's own handler of a stop signal exits, as by `sys.exit`.
-
-    That exit is raised in the middle of a task, where it would pass for the task's own.
-    """
+    deferred: BaseException | None = None
+    deferred_at = 0.0
 
     def handle(handler: Callable[..., object], *arguments: object) -> None:
+        nonlocal deferred, deferred_at
         try:
             handler(*arguments)
-        except SystemExit:
-            stop()
-            raise
+        except (SystemExit, KeyboardInterrupt) as error:
+            if is_in_task() or os.getpid() != pid:
+                if isinstance(error, SystemExit):
+                    stop()
+                raise
+            if deferred is None:
+                deferred = error
+                deferred_at = time.monotonic()
+                stop()
+            elif time.monotonic() >= deferred_at + REPORT_SECONDS:
+                raise
 
     wrapped = []
     is_main = threading.current_thread() is threading.main_thread()
     for number in STOP_SIGNALS if is_main else ():
         handler = signal.getsignal(number)
-        if callable(handler) and handler is not signal.default_int_handler:
+        if callable(handler):
             wrapper = partial(handle, handler)
             signal.signal(number, wrapper)
             wrapped.append((number, handler, wrapper))
@@ -123,6 +108,8 @@ def exits_noted(stop: Callable[[], None]) -> Iterator[None]:
         for number, handler, wrapper in wrapped:
             if signal.getsignal(number) is wrapper:
                 signal.signal(number, handler)
+    if deferred is not None:
+        raise deferred
 
 
 def _remove_handler() -> None:

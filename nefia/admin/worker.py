@@ -17,7 +17,7 @@ from nefia.admin.held_tasks import MAX_TASKS, Held, HeldTasks
 from nefia.admin.held_tasks import Lease as Lease
 from nefia.admin.reports import AttemptFailed, Outcome
 from nefia.admin.task_text import error_text
-from nefia.admin.termination import ctrl_c_deferred, exits_noted, sigterm_deferred
+from nefia.admin.termination import exits_deferred, sigterm_deferred
 from nefia.admin.typed_client import Client, Task, default_worker_name, duration_of
 from nefia.api.queue import QueueExchange
 from nefia.base.errors import InvalidArgument
@@ -97,17 +97,14 @@ class Worker:
         tasks = HeldTasks(self._lease_seconds, self._time_limit, self._most_tasks)
         courier = Courier(self._client, wanted, tasks, lambda: self._stopping)
         with (
-            exits_noted(self.stop),
+            exits_deferred(self.stop, lambda: self._is_in_task),
             sigterm_deferred(self.stop),
-            ctrl_c_deferred(self.stop, lambda: self._is_in_task),
             courier,
         ):
             while not self._stopping:
                 courier.claim()
                 while held := courier.begin():
                     self._attempt(held, courier)
-                    if self._stopping:
-                        break
 
     def _attempt(self, held: Held, courier: Courier) -> None:
         """Call `do`, and give its outcome to the courier."""

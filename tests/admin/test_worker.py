@@ -122,7 +122,7 @@ def test_an_idle_worker_stops_without_waiting_for_its_claim(client, tmp_path, mo
     assert len(daemon.requests) == 1
 
 
-def test_a_task_that_arrives_together_with_the_stop_is_performed(client, tmp_path, monkeypatch):
+def test_below_level_11_a_task_that_arrives_with_the_stop_is_run(client, tmp_path, monkeypatch):
     def claim_and_stop(_):
         one.stop()
         return {"task": TASK}

@@ -51,11 +51,35 @@ def run(tmp_path, daemon):
     return run
 
 
-def test_ctrl_c_between_a_task_and_its_report_loses_nothing(daemon, run):
-    before = "finish = courier.Courier.finish\n"
-    before += "courier.Courier.finish = lambda *arguments: (ctrl_c(), finish(*arguments))"
-    assert run(before=before) == (-signal.SIGINT, [0])
+def before_each(method, act):
+    return (
+        f"method = courier.Courier.{method}\n"
+        f"courier.Courier.{method} = lambda *arguments: ({act}, method(*arguments))[-1]\n"
+    )
+
+
+@pytest.mark.parametrize("presses", ["ctrl_c()", "ctrl_c(), ctrl_c()"])
+def test_ctrl_c_between_a_task_and_its_report_loses_nothing(daemon, run, presses):
+    assert run(before=before_each("finish", presses)) == (-signal.SIGINT, [0])
     assert daemon.states() == [DONE] + [UNTOUCHED] * 6
+
+
+def test_a_handler_that_exits_between_a_task_and_its_report_loses_nothing(daemon, run):
+    before = before_each("finish", "signal.raise_signal(signal.SIGTERM)")
+    before += "signal.signal(signal.SIGTERM, lambda *_: sys.exit(3))"
+    assert run(before=before) == (3, [0])
+    assert daemon.states() == [DONE] + [UNTOUCHED] * 6
+
+
+def test_a_later_ctrl_c_ends_the_wait_for_the_reports(run):
+    before = "from nefia.admin import termination\ntermination.REPORT_SECONDS = 0\n"
+    before += before_each("__exit__", "ctrl_c(), ctrl_c(), os._exit(4)")
+    assert run(before=before)[0] == -signal.SIGINT
+
+
+def test_a_task_that_arrives_with_the_stop_is_returned(daemon, run):
+    assert run(before=before_each("_hold", "worker.stop()")) == (0, [])
+    assert daemon.states() == [UNTOUCHED] * 7
 
 
 def test_ctrl_c_interrupts_the_task(daemon, run):
