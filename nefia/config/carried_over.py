@@ -6,14 +6,14 @@ key beforehand, since 0.9.0 refuses it, and an upgrade must stop no service. So 
 
 At the end of the upgrade, each daemon records these services in its state directory, with a digest
 of their settings in each stored version (`daemon.carrying_over`). `join` and `restore` bring that
-record along. It never changes afterwards, so a rollback to the old settings works too.
+record along. It loses no entry afterwards, so a rollback to the old settings works too.
 """
 
 from __future__ import annotations
 
 import json
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from hashlib import sha256
 from pathlib import Path
 from typing import TypeAlias
@@ -32,6 +32,8 @@ FILE_NAME = "carried-over.json"
 FILE_MODE = 0o600
 """A digest would let a reader test guessed passwords."""
 LOG_NAME = "raft.db"
+ANY_SETTINGS = "*"
+"""In place of the digests, for a service of which this node has learned only the name."""
 
 Record: TypeAlias = dict[str, list[str]] | None
 """The digests of each service that is carried over, by its name. None means that the services are
@@ -41,7 +43,7 @@ those of an earlier release, and that no daemon has recorded them yet."""
 def origin_of(written: Mapping[str, object], record: Record) -> Origin:
     """Return whether the service with these settings ran before the upgrade."""
     name = str(written.get("name"))
-    if record is None or digest_of(written) in record.get(name, ()):
+    if record is None or {digest_of(written), ANY_SETTINGS} & {*record.get(name, ())}:
         return Origin.CARRIED_OVER
     is_renamed = any(digest_of({**written, "name": old}) in record[old] for old in record)
     return Origin.CHANGED if name in record or is_renamed else Origin.NEW
@@ -79,16 +81,18 @@ def write(state_dir: Path, record: Record) -> None:
         raise Permission(f"{path} cannot be written: {error.strerror}") from None
 
 
-def settle(config: Config, earlier: Iterable[ServiceConfig] = ()) -> None:
+def settle(
+    config: Config, earlier: Iterable[ServiceConfig] = (), only: Container[str] | None = None
+) -> None:
     """Record the services that are carried over, unless that has been done. Raises NefiaError.
 
-    `earlier` are the services of the stored versions. On a new node, call this before the data
-    directory is made, or the node would pass for an upgraded one.
+    `earlier` are the services of the stored versions, and `only` limits the names. On a new node,
+    call this before the data directory is made, or the node would pass for an upgraded one.
     """
     if read(config) is None:
         digests: dict[str, set[str]] = {}
         for each in (*config.services, *earlier):
-            if any(kind_of(each).missing_keys()):
+            if (only is None or each.name in only) and any(kind_of(each).missing_keys()):
                 digests.setdefault(each.name, set()).add(each.digest)
         write(config.state_dir, {name: sorted(found) for name, found in digests.items()})
     elif not (config.state_dir / FILE_NAME).exists():

@@ -79,7 +79,7 @@ from nefia.config.service_files import channels_file
 from nefia.config.validation.cluster import is_open_without_tls
 from nefia.config.validation.loopback_names import are_on_this_machine, loopback_name
 from nefia.daemon import ports
-from nefia.daemon.carrying_over import settle_after_upgrade
+from nefia.daemon.carrying_over import keep_carried_over
 from nefia.daemon.known_addresses import KnownAddresses, read_addresses
 from nefia.daemon.known_peers import KnownPeers, known_peers, read_members
 from nefia.daemon.loaded_features import LoadedFeatures
@@ -602,7 +602,9 @@ class Daemon:
                 )
                 nursery.start_soon(KnownPeers(self._config.state_dir, node.replica, members).run)
                 nursery.start_soon(node.run, listeners)
-                nursery.start_soon(settle_after_upgrade, node, lambda: self._config, provisioner)
+                nursery.start_soon(
+                    keep_carried_over, node, lambda: self._config, provisioner, self._reload
+                )
                 if provisioner is not None:
                     provisioner.start_beside_node(nursery)
                 if cluster.enabled:

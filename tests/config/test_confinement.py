@@ -12,6 +12,7 @@ from nefia.config.confinement import is_confined
 from nefia.config.kinds import advice, missing_keys
 from nefia.linux import landlock
 from nefia.node.settings import config_digests
+from nefia.provisioning.push.requirements import new_obstacles
 from nefia.services import machine_faults
 from tests.cli.fake_daemon import run
 from tests.config.old_node import CLOCK, DECLARED
@@ -51,6 +52,17 @@ def test_an_old_command_is_confined_once_it_has_a_key_and_until_a_rollback(upgra
 def test_a_renamed_old_command_needs_a_key(upgraded):
     with pytest.raises(InvalidConfiguration, match="must say where its data is"):
         upgraded.load(CLOCK | {"name": "new"})
+
+
+def test_a_push_that_replaces_an_old_command_asks_the_new_one_for_a_key(upgraded):
+    def obstacles(*services):
+        return new_obstacles(upgraded.load(CLOCK), upgraded.load(*services), ())
+
+    new = CLOCK | {"name": "new", "run": ["true"]}
+    [obstacle] = obstacles(new)
+    assert "new may be clock under another name" in obstacle
+    assert obstacles(new | {"accept_local_data": []}) == []
+    assert obstacles(CLOCK, new) == []
 
 
 def test_a_node_that_takes_an_old_command_for_new_has_drift(upgraded):

@@ -30,6 +30,10 @@ def status(machine):
     return json.dumps(machine.call("status"))
 
 
+def record_of(machine):
+    return json.loads((machine.disk / machine.node_id / FILE_NAME).read_text())
+
+
 def shown(machine, name):
     return next(each for each in machine.call("service_list")["services"] if each["name"] == name)
 
@@ -133,6 +137,11 @@ def test_a_command_of_0_9_0_is_never_confined_unasked(workdir, orders):
         writes(joined, "shop-4")
         at_leisure(lambda: "data_not_declared" not in status(first), "status is content")
 
+        # A machine that is set up by hand begins with an empty record.
+        joined.stop()
+        (joined.disk / joined.node_id / FILE_NAME).write_text("{}")
+        joined.start()
+        at_leisure(lambda: "shop" in record_of(joined), "it has learned of the old command")
         first.ok("config", "rollback", "1", "--yes")
         for each in (joined, first, second):
             writes(each, "shop-1")

@@ -93,7 +93,7 @@ def test_a_service_changes_its_directory_by_the_guide(site):
     assert "has its data in /var/lib/old" in holder.type(f"{PUSH} --force", fails=True)
     holder.type("nefia service stop shop")
     assert "other contents" in holder.type("nefia data accept", fails=True)
-    holder.type("rsync -ac --delete /var/lib/old/ /var/lib/new/")
+    holder.type("cp -a /var/lib/old/. /var/lib/new")
     type_block(holder, shop.CHANGE)
     await_check(site)
     told = holder.type("nefia config rollback --yes --force", fails=True)
