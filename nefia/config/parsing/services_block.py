@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
-from functools import partial
+from functools import lru_cache, partial
 from itertools import pairwise
 from textwrap import indent
 from typing import Any
@@ -200,7 +200,9 @@ def _others(text: str) -> dict[str, Any]:
     return {key: _plain(value) for key, value in _parse(text).items() if key != "services"}
 
 
+@lru_cache(4)
 def _parse(text: str) -> dict[str, Any]:
+    """A push asks for the same texts a hundred times. Callers copy the result with `_plain`."""
     yaml = parser()
     yaml.composer.warn_double_anchors = False
     document = yaml.load(text)
