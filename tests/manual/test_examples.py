@@ -342,6 +342,8 @@ def set_up_hub(reader: Reader) -> None:
 
 @scenario
 def wireguard(reader: Reader, site: Site) -> None:
+    # An earlier page may have started a member there.
+    reader.spare.type("rm -rf /var/lib/nefia/cluster")
     reader.spare.config.write_text("")
     reader.follow(on=reader.spare)
     assert "kind: wireguard" in reader.spare.config.read_text()
