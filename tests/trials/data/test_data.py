@@ -183,7 +183,9 @@ class Operator:
         self.holder.type("rm -r /var/lib/shop")
         type_block(self.holder, shop.PINNED[0])
         await_fault(self.site, "data_elsewhere")
-        self.site.leader().type(f"nefia cluster remove-peer --id {self.holder}")
+        # For a moment, the leader still takes the holder for the one node that can serve.
+        remove = f"nefia cluster remove-peer --id {self.holder}"
+        at_leisure(lambda: self.site.leader().succeeds(remove), "the holder is removed")
         join(self.first, self.holder)
         self._await_refusal()
         self.orders.highest = 0
