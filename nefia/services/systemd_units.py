@@ -78,10 +78,13 @@ def drop_in(state_dir: Path, unit: str, *, is_reset: bool = False, stop_seconds:
     `stop_seconds` replaces the unit's TimeoutStopSec=, unless it is 0.
     """
     pattern = unit.replace("\\", "?")  # EnvironmentFile= takes a glob.
-    blocked = f"[Unit]\nRequires={MISSING_UNIT}\n" if is_reset else ""
+    blocked = f"Requires={MISSING_UNIT}\n" if is_reset else ""
     timeout = f"TimeoutStopSec={stop_seconds}\n" if stop_seconds else ""
     return f"""{heading_of(state_dir)}
 # This unit starts only while nefia holds the lease for it.
+[Unit]
+# At a shutdown, it runs until nefia stops it.
+Before=nefia-stop-order.service
 {blocked}[Service]
 ExecCondition=+/bin/sh -c '{_SCRIPT}' {GATES}/%n
 EnvironmentFile=-{GATES}/{pattern}.env

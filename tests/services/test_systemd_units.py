@@ -208,7 +208,7 @@ async def test_a_unit_whose_gate_is_reset_is_stopped_and_refused(
 
     def is_refused() -> bool:
         text = systemd_units.gated_units(tmp_path).get("a.service", "")
-        return f"[Unit]\nRequires={systemd_units.MISSING_UNIT}\n" in text
+        return f"\nRequires={systemd_units.MISSING_UNIT}\n[Service]" in text
 
     monkeypatch.setattr(systemd_units, "systemctl", systemctl)
     started = {"a.service"} if is_leader else set()
@@ -219,3 +219,16 @@ async def test_a_unit_whose_gate_is_reset_is_stopped_and_refused(
     condition = str(systemd_units.GATES)
     units.reconfigured()
     await eventually(lambda: not is_refused())
+
+
+@pytest.mark.parametrize(
+    ("state", "mode"), [("running", "replace"), ("stopping", "ignore-dependencies")]
+)
+def test_only_nefia_ends_the_units_wait_at_a_shutdown(tmp_path: Path, state: str, mode: str):
+    assert "\nBefore=nefia-stop-order.service\n" in systemd_units.drop_in(tmp_path, "a.service")
+    systemctl = tmp_path / "systemctl"
+    systemctl.write_text(f'#!/bin/sh\n[ $# = 1 ] && echo {state} || echo "$*"\n')
+    systemctl.chmod(0o700)
+    stop = systemd.plan_of(SystemdConfig(name="a", unit="a.service"), {}, ()).stop[-1]
+    asked = subprocess.check_output(stop.argv, env={"PATH": f"{tmp_path}:/bin"}, text=True)
+    assert asked.endswith(f"stop --job-mode={mode} a.service\n")

@@ -61,7 +61,7 @@ def plan_of(config: SystemdConfig, environment: Mapping[str, str], triggers: Seq
         stop=(
             Do(f"close the start gate of {unit.name}", unit.close_gate),
             *([_finish_jobs(unit)] if config.is_worker else []),
-            _systemctl("stop", unit.name),
+            _stop(unit),
         ),
         fence=unit.fence,
         after=(*_removal(unit), _systemctl("reset-failed", unit.name, may_fail=True)),
@@ -137,16 +137,33 @@ def _removal(unit: _Unit) -> tuple[Run, Run, Do]:
         # If the guard is about to stop too, the fence unit would wait for that, and the switchover
         # that has to come first would wait for the fence unit.
         _systemctl("stop", "--job-mode=ignore-dependencies", unit.fence_unit, may_fail=True),
-        _systemctl("stop", unit.name, may_fail=True),
+        _stop(unit, may_fail=True),
         Do(f"remove the files of {unit.name}", unit.remove_files),
     )
 
 
 def _systemctl(verb: str, *units: str, may_fail: bool = False) -> Run:
-    argv: tuple[str, ...] = ("systemctl", "--no-ask-password", verb, *units)
-    if may_fail:  # It would complain of each unit that is inactive and so not loaded.
+    argv = ("systemctl", "--no-ask-password", verb, *units)
+    return _run(argv, f"systemctl {verb} {' '.join(units)}", may_fail=may_fail)
+
+
+def _stop(unit: _Unit, *, may_fail: bool = False) -> Run:
+    """Stop a unit. At a shutdown, it must not wait its turn, which comes after the daemon's exit.
+
+    See packaging/nefia-stop-order.service.
+    """
+    script = """
+        mode=replace
+        [ "$(systemctl is-system-running)" != stopping ] || mode=ignore-dependencies
+        exec systemctl --no-ask-password stop --job-mode="$mode" "$0"
+    """
+    return _run(("sh", "-c", script, unit.name), f"systemctl stop {unit.name}", may_fail=may_fail)
+
+
+def _run(argv: tuple[str, ...], what: str, *, may_fail: bool) -> Run:
+    if may_fail:  # systemctl would complain of each unit that is inactive and so not loaded.
         argv = ("env", "SYSTEMD_LOG_LEVEL=crit", *argv)
-    return Run(argv, may_fail=may_fail, what=f"systemctl {verb} {' '.join(units)}")
+    return Run(argv, may_fail=may_fail, what=what)
 
 
 def _finish_jobs(unit: _Unit) -> Run:
