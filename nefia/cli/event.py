@@ -157,7 +157,7 @@ def _token_for(host: str, path: Path) -> str:
     from nefia.config.parsing.reactor_files import matches_host, read_tokens
 
     try:
-        tokens = read_tokens(path)
+        tokens = read_tokens(path, is_sender=True)
     except InvalidConfiguration as error:
         raise Permission(error.message) from None
     for token, hosts in tokens.items():

@@ -10,7 +10,8 @@ from random import Random
 import pytest
 
 from nefia.base.errors import InvalidConfiguration
-from nefia.config.parsing.reactor_files import read_headers, read_secret, read_tokens
+from nefia.cli.event import _token_for
+from nefia.config.parsing.reactor_files import matches_host, read_headers, read_secret, read_tokens
 from tests.cli.fake_daemon import run
 
 TOKEN = "6f1c0e5ab2d94c7788e3a1f09b5d2c44"
@@ -39,6 +40,10 @@ TITLES = [
     "/*staging-tokens*/",
     "=====staging======",
     "[staging-web-tokens]",
+    "production-webservers tokens",
+    "ProductionTokens2026 (old)",
+    "staging_tokens_v2 of web-1 and web-2",
+    "PRODUCTION-SERVERS 2026-01-15",
 ]
 
 
@@ -70,6 +75,33 @@ def test_a_title_is_refused_instead_of_becoming_a_secret(saved, line):
         read_secret(saved(f"{line}\n{TOKEN}\n"))
 
 
+@pytest.mark.parametrize("second", ["3f2a9c1b7d4e5f603f2a9c1b7d4e5f60", "q8Zr0Lw+3vKxT1bYh5Nd9A=="])
+@pytest.mark.parametrize("between", [" ", ", ", " web-1 "])
+def test_a_second_token_is_no_host(saved, second, between):
+    with pytest.raises(InvalidConfiguration, match="line 1 of") as raised:
+        read_tokens(saved(f"{TOKEN}{between}{second}"))
+    assert second not in raised.value.message
+
+
+@pytest.mark.parametrize("line", ["correct-horse-battery-staple", "correct-horse-battery mail"])
+def test_a_sender_keeps_a_token_that_the_reactor_would_ask_about(saved, line):
+    assert _token_for("mail", saved(line)) == line.split()[0]
+
+
+def test_a_host_in_brackets_matches_the_same(saved):
+    [hosts] = read_tokens(saved("correct-horse-battery-staple [m]ail")).values()
+    assert matches_host("mail", hosts)
+
+
+@pytest.mark.parametrize("secret", [TOKEN, "q8Zr0Lw/3vKxT1bYh5Nd9A==", "X-Key: hunter2"])
+def test_a_secret_in_place_of_its_file_is_not_quoted(tmp_path, secret):
+    config = tmp_path / "nefia.yaml"
+    config.write_text(f"services: [{{name: r, kind: reactor, token_file: '{secret}'}}]")
+    checked = run("config", "check", str(config))
+    assert "token_file: names no file" in checked.stderr
+    assert secret not in checked.output
+
+
 def test_any_word_is_a_token_if_it_is_marked(saved):
     line = "//my-own-long-token"
     assert read_tokens(saved(f"{line} *")) == {line.encode(): ("*",)}
@@ -91,7 +123,9 @@ def test_random_tokens_may_begin_like_a_comment(saved, size):
         "x" * 32,
         "correct-horse-battery-staple web-1 ip-10-0-0-1.ec2.internal i-0123456789abcdef0",
         "correct-horse-battery-staple Web-Server-Frankfurt-01",
-        f"{TOKEN} 3f2a9c1b7d4e5f603f2a9c1b7d4e5f60",
+        f"{TOKEN} [3]f2a9c1b7d4e5f603f2a9c1b7d4e5f60",
+        "correct-horse-battery-staple [m]ail db-* 10.0.0.1",
+        "k3J9_xQw-7pLz0aB4mVt mail",
     ],
 )
 def test_a_real_token_stays_one(saved, line):

@@ -46,10 +46,18 @@ _GENERATED = re.compile(
 """Hex, a UUID, or base64 that is padded or long. No title and no host's name has such a form."""
 _CHOSEN = re.compile(r"""[A-Za-z0-9][^.:,;|"']*""")
 """Any other token that may stand before hosts."""
+_WORDS = re.compile(r"(?>[A-Za-z][a-z]+|[A-Z]{2,}|[vV]?\d+|[\W_])+")
+"""A passphrase, or the first word of a title. Few random tokens have this form."""
+_SURE_HOST = re.compile(r"[*?]|\[.\]|\w\.\w|\w:+\w|[A-Za-z][A-Za-z_-]+\d")
+"""The part of a host that the words of a title lack: a wildcard, a dot or a number."""
 _HEX_LENGTHS = (32, 64, 128)
 """The usual lengths of a token in hex: 16, 32 or 64 bytes."""
 _HOST = re.compile(r"(?:\[[^\]\s]*\]|[^\s,;])+")
 """Hosts are separated by spaces, commas or semicolons."""
+_MARK_HOST = (
+    "If the line is right, put the first character of each host in brackets, as in [m]ail, which "
+    "matches the same"
+)
 _CERTIFICATE = re.compile(rb"(?s)-----BEGIN [A-Z0-9 ]*CERTIFICATE-.*?CERTIFICATE-----\n")
 
 
@@ -66,10 +74,11 @@ def how_to_make_secret(path: Path) -> str:
     return shlex.join(["sh", "-c", script])
 
 
-def read_tokens(path: Path) -> dict[bytes, Hosts]:
+def read_tokens(path: Path, *, is_sender: bool = False) -> dict[bytes, Hosts]:
     """Read lines of the form `TOKEN [HOST ...]`, in order. Raises InvalidConfiguration.
 
     A line that may have been meant otherwise is refused. The host `*` settles that it is a token.
+    A sender takes such a line as it is, since only the Reactor's file grants anything.
     """
     lines = _lines(path)
     if len(lines) > MAX_TOKENS:
@@ -86,7 +95,7 @@ def read_tokens(path: Path) -> dict[bytes, Hosts]:
             )
     tokens: dict[bytes, Hosts] = {}
     for where, line in lines:
-        token, hosts = _token_and_hosts(line, where)
+        token, hosts = _token_and_hosts(line, where, is_sender=is_sender)
         if token in tokens:
             raise InvalidConfiguration(f"{where} repeats a token; write all its hosts on one line")
         tokens[token] = hosts
@@ -101,7 +110,7 @@ def _is_wrapped(line: str, following: str) -> bool:
     return bool(re.fullmatch("[A-Za-z0-9+/]{86}==", whole))  # As `openssl rand -base64 64`.
 
 
-def _token_and_hosts(line: str, where: str) -> tuple[bytes, Hosts]:
+def _token_and_hosts(line: str, where: str, *, is_sender: bool) -> tuple[bytes, Hosts]:
     word, *rest = line.split()
     if stray := invisible_character("".join([word, *rest])):
         raise InvalidConfiguration(f"{where} has {stray}; retype the line")
@@ -115,7 +124,7 @@ def _token_and_hosts(line: str, where: str) -> tuple[bytes, Hosts]:
         raise InvalidConfiguration(
             f"{where} ends in a comment; put the comment on a line of its own"
         )
-    if why := _why_no_token(word, hosts):
+    if not is_sender and (why := _why_no_token(word, hosts)):
         raise InvalidConfiguration(f"{where} {why}")
     token = _secret(word, where)
     if len(hosts) > MAX_HOSTS:
@@ -127,11 +136,13 @@ def _token_and_hosts(line: str, where: str) -> tuple[bytes, Hosts]:
 
 
 def _why_no_token(word: str, hosts: list[str]) -> str:
-    """Return why a line's first word may be something else than a token, or ""."""
+    """Return why a line may be something else than a token and its hosts, or ""."""
+    if any(map(_GENERATED.fullmatch, hosts)):
+        if _GENERATED.fullmatch(word):
+            return f"seems to have two tokens; write each on a line of its own. {_MARK_HOST}"
+        return f"seems to have the host before the token; write `TOKEN HOST`. {_MARK_HOST}"
     if _GENERATED.fullmatch(word) or hosts == ["*"]:
         return ""
-    if any(map(_GENERATED.fullmatch, hosts)):
-        return "seems to have the host before the token; write `TOKEN HOST`"
     if len(word) < MIN_SECRET_CHARACTERS or not word.isascii():
         return ""  # `_secret` refuses it.
     if not hosts:
@@ -144,6 +155,8 @@ def _why_no_token(word: str, hosts: list[str]) -> str:
             "does not begin with a token; write `TOKEN HOST` with a token of `openssl rand -hex "
             "32`, or begin a comment with #"
         )
+    if _WORDS.fullmatch(word) and not all(map(_SURE_HOST.search, hosts)):
+        return f"reads like a title; begin a comment with #. {_MARK_HOST}"
     return ""
 
 
@@ -182,12 +195,23 @@ def _lines(path: Path) -> list[tuple[str, str]]:
     try:
         content = read_file(path, MAX_FILE_BYTES, is_private=True)
     except (OSError, UnusableFile) as error:
+        if isinstance(error, FileNotFoundError) and _may_be_secret(path):
+            raise InvalidConfiguration(
+                "names no file, and may be the secret itself; write the path of a file that has it"
+            ) from None
         raise InvalidConfiguration(f"{path} {why_unusable(error)}") from error
     return [
         (f"line {number} of {path}", line)
         for number, line in enumerate(text_lines(content), 1)
         if not _is_comment(ZERO_WIDTH.sub("", line))
     ]
+
+
+def _may_be_secret(path: Path) -> bool:
+    """Return whether a path ends in a token or a header. Base64 may have slashes."""
+    tails = ("/".join(path.parts[start:]) for start in range(len(path.parts)))
+    is_token = any(_GENERATED.fullmatch(it) and not _WORDS.fullmatch(it) for it in tails)
+    return is_token or ": " in str(path)
 
 
 def _is_comment(line: str) -> bool:
