@@ -22,7 +22,8 @@ import msgspec
 
 from nefia.base.atomic_files import write_atomically
 from nefia.base.errors import Permission
-from nefia.config.kinds import kind_of
+from nefia.config.kinds import missing_keys
+from nefia.config.schema.reactor import Template
 from nefia.config.schema.service_base import Origin
 from nefia.config.schema.services import ServiceConfig
 from nefia.config.schema.top_level import Config
@@ -54,8 +55,12 @@ def digest_of(written: Mapping[str, object]) -> str:
 
     Paths are left out, since `join` and a push rewrite them.
     """
-    text = json.dumps(written, sort_keys=True, default=lambda path: None)
+    text = json.dumps(written, sort_keys=True, default=_as_json)
     return sha256(text.encode()).hexdigest()
+
+
+def _as_json(value: object) -> object:
+    return value.parts if isinstance(value, Template) else None
 
 
 def read(config: Config) -> Record:
@@ -92,7 +97,7 @@ def settle(
     if read(config) is None:
         digests: dict[str, set[str]] = {}
         for each in (*config.services, *earlier):
-            if (only is None or each.name in only) and any(kind_of(each).missing_keys()):
+            if (only is None or each.name in only) and missing_keys([each]):
                 digests.setdefault(each.name, set()).add(each.digest)
         write(config.state_dir, {name: sorted(found) for name, found in digests.items()})
     elif not (config.state_dir / FILE_NAME).exists():

@@ -103,17 +103,15 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
     match service:
         case CommandConfig():
             return ConfigKind(
-                checks=(services.check_commands, check_starts, check_changed_commands),
+                checks=(services.check_commands, check_changed_commands),
                 advice=services.advice_on_homes,
-                missing_keys=lambda: [*unfenced_starts(service), *undeclared_data(service)],
+                missing_keys=partial(undeclared_data, service),
                 compared_as=compared_confinement(service),
                 code_files=partial(services.code_files, service),
             )
         case HookConfig():
             return ConfigKind(
-                checks=(check_starts,),
                 advice=services.advice_on_homes,
-                missing_keys=partial(unfenced_starts, service),
                 code_files=partial(services.code_files, service),
                 may_mount=True,
             )
@@ -177,6 +175,7 @@ def checks_of(config: Config) -> list[Check]:
     """Return the checks of the kinds that are configured."""
     kinds = [*map(kind_of, config.services)]
     checks = [check for kind in kinds for check in kind.checks]
+    checks.append(check_starts)
     if config.cluster.may_lead:
         checks += [check for kind in kinds for check in kind.host_checks]
     return list(dict.fromkeys(checks))
@@ -189,7 +188,11 @@ def problems(configs: Iterable[ServiceConfig]) -> list[str]:
 
 def missing_keys(configs: Iterable[ServiceConfig]) -> list[KeyMissing]:
     """Return a fault for each key that a service needs and lacks. Blocks."""
-    return [each for service in configs for each in kind_of(service).missing_keys()]
+    found: list[KeyMissing] = []
+    for service in configs:
+        found += unfenced_starts(service)
+        found += kind_of(service).missing_keys()
+    return found
 
 
 def advice(config: Config) -> Iterator[str]:

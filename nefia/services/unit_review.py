@@ -10,9 +10,10 @@ from typing import TypeAlias
 import trio
 
 from nefia.api.remarks import MachineFault
+from nefia.api.remarks.unfenced import UnitLeavesFence
 from nefia.api.remarks.units import UnitHasTimer, UnitPartsUnlisted, UnitStartsTimer
 from nefia.config.units import STARTING_KEYS, Shown, words
-from nefia.config.validation.unfenced import unit_faults
+from nefia.config.validation.unfenced import left_by_handler, unit_faults
 
 MAX_DEPTH = 8
 """How far a chain of helpers is followed."""
@@ -21,7 +22,9 @@ SCHEDULE = ("Type", "RemainAfterExit", "TriggeredBy")
 STARTED_BY = ("WantedBy", "RequiredBy", "UpheldBy", "TriggeredBy")
 _PULLED_IN = ("Wants", "Requires", "BindsTo", "Upholds")
 _PARTS = ("Id", "ConsistsOf", "BoundBy", *_PULLED_IN)
-REVIEWED = (*SCHEDULE, *_PARTS, *STARTING_KEYS, "WorkingDirectory")
+_HANDLERS = ("OnFailure", "OnSuccess")
+_COMMANDS = (*STARTING_KEYS, "WorkingDirectory")
+REVIEWED = (*SCHEDULE, *_PARTS, *_HANDLERS, *_COMMANDS)
 """The properties that `faults` reads."""
 
 Show: TypeAlias = Callable[..., Awaitable[list[Shown]]]
@@ -43,6 +46,9 @@ async def faults(listed: Mapping[str, Shown], show: Show) -> list[MachineFault]:
         if installed := tuple(each["Id"] for each in unlisted if each["LoadState"] == "loaded"):
             found.append(UnitPartsUnlisted(unit, installed))
         found += await trio.to_thread.run_sync(list, unit_faults(shown), abandon_on_cancel=True)
+        for key in _HANDLERS:
+            if what := await _left_by_handlers(shown, key, listed, show):
+                found.append(UnitLeavesFence(unit, key, what))
     return found
 
 
@@ -91,6 +97,23 @@ async def _helpers_of(unit: Shown, listed: Collection[str], show: Show) -> set[s
         own |= {each["Id"] for each in newest}
         helpers |= {each["Id"] for each in newest if _lasts(each)}
     return helpers
+
+
+async def _left_by_handlers(unit: Shown, key: str, listed: Collection[str], show: Show) -> str:
+    """Return what a unit's OnFailure= or OnSuccess= leaves running, or "".
+
+    A unit that anything else starts is meant for every node, as in `_helpers_of`.
+    """
+    handlers = _units_in(unit, key, suffixes=".service") - {*listed}
+    names = ("Id", "LoadState", "Type", "ExecStop", *STARTED_BY, *_COMMANDS)
+    for each in await show(sorted(handlers), *names):
+        if each["LoadState"] != "loaded" or _units_in(each, *STARTED_BY) - {*listed}:
+            continue
+        if _lasts(each):
+            return "another unit"
+        if what := await trio.to_thread.run_sync(left_by_handler, each, abandon_on_cancel=True):
+            return what
+    return ""
 
 
 def _lasts(shown: Shown) -> bool:

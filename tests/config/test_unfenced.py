@@ -8,14 +8,15 @@ import pytest
 import trio
 
 from nefia.base.clock import TrioNodeClock
-from nefia.config import units
+from nefia.base.errors import InvalidConfiguration
+from nefia.config import carried_over, units
 from nefia.config.kinds import missing_keys
 from nefia.config.schema.services import CommandConfig, HookConfig
-from nefia.config.validation.unfenced import command_faults, unit_faults
+from nefia.config.validation.unfenced import command_faults, in_new_services, unit_faults
 from nefia.raft.leader_preference import FailedChecks
 from nefia.services import unit_review
 from nefia.services.checks.eligibility import EligibilityCheck
-from tests.config.what_runs import exec_line, script
+from tests.config.what_runs import exec_line, loaded, script
 from tests.waiting import eventually
 
 
@@ -125,9 +126,71 @@ def test_each_way_to_start_a_unit_is_named(line, is_named):
     assert [each.what for each in unit_faults(shown)] == ["another unit"] * is_named
 
 
-def test_a_check_may_probe_in_a_container():
-    service = CommandConfig(name="a", run=("app",), check=("docker", "run", "--rm", "probe"))
-    assert missing_keys([service]) == []
+BRIEF_COMMANDS = [
+    ("systemctl is-active b || systemctl start b", "unit_not_fenced"),
+    ("systemd-run server", "unit_not_fenced"),
+    ("docker start db", "containers_not_fenced"),
+    ("docker run --rm -d db", "containers_not_fenced"),
+    ("docker compose run --detach db", "containers_not_fenced"),
+    ("ssh web-1 true; docker compose up -d", "containers_not_fenced"),
+    ("docker run --rm postgres pg_isready -d shop", ""),
+    ("systemd-run --wait probe", ""),
+    ("systemctl try-restart b", ""),
+    ("ssh web-1 systemctl restart b", ""),
+]
+
+
+@pytest.mark.parametrize(("line", "code"), BRIEF_COMMANDS)
+def test_a_check_or_an_exec_may_leave_nothing_running(tmp_path, line, code):
+    program = str(script(tmp_path / "brief", line))
+    rule = {"name": "r", "match": {"type": "a"}, "do": [{"action": "exec", "run": [program]}]}
+    kinds = [
+        {"kind": "reactor", "rules": [rule]},
+        {"kind": "reactor", "check": [program]},
+        {"kind": "systemd", "unit": "a", "check": [program]},
+        {"kind": "command", "run": ["true"], "check": [program]},
+    ]
+    for keys in kinds:
+        for accepted in (False, True):
+            config = loaded(tmp_path, services=[{"name": "a", "accept_unfenced": accepted} | keys])
+            expected = [code] if code and not accepted else []
+            assert [each.code() for each in in_new_services(config)] == expected
+
+
+def test_a_reactor_from_before_the_upgrade_goes_on_until_it_changes(tmp_path):
+    def load_with(unit):
+        action = {"action": "exec", "run": ["/bin/systemctl", "restart", unit]}
+        rule = {"name": "r", "match": {"type": "a"}, "do": [action]}
+        return loaded(tmp_path, services=[{"name": "a", "kind": "reactor", "rules": [rule]}])
+
+    with pytest.raises(InvalidConfiguration, match=r"rules\[0\].do of a starts a systemd unit"):
+        load_with("b")
+    carried_over.write(tmp_path, None)
+    carried_over.settle(load_with("b"))
+    assert [each.code() for each in missing_keys(load_with("b").services)] == ["unit_not_fenced"]
+    with pytest.raises(InvalidConfiguration, match="starts a systemd unit"):
+        load_with("c")
+
+
+@pytest.mark.parametrize("key", ["OnFailure", "OnSuccess"])
+@pytest.mark.parametrize(
+    ("of_handler", "is_named"),
+    [
+        ({"Type": "simple"}, True),
+        ({"Type": "simple", "WantedBy": "multi-user.target"}, False),
+        ({"Type": "", "LoadState": "not-found"}, False),
+        *(({"ExecStart": exec_line(f"sh -c {it}")}, bool(code)) for it, code in BRIEF_COMMANDS),
+    ],
+)
+async def test_a_handler_that_outlasts_its_unit_is_named(key, of_handler, is_named):
+    unit = defaultdict(str, {"Id": "a.service", key: "b.service reboot.target"})
+    handler = defaultdict(str, Id="b.service", LoadState="loaded", Type="oneshot") | of_handler
+
+    async def show(names, *_):
+        return [handler for name in names if name == "b.service"]
+
+    found = await unit_review.faults({"a.service": unit}, show)
+    assert [(each.code(), each.key) for each in found] == [("unit_leaves_fence", key)] * is_named
 
 
 def test_an_address_that_no_hook_removes_is_named():

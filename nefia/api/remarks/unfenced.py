@@ -9,7 +9,7 @@ from nefia.api.remarks.remark import KeyMissing, MachineFault
 
 
 class ContainersNotFenced(KeyMissing, tag="containers_not_fenced"):
-    """A command or hook starts containers, which nefia cannot stop.
+    """A command, hook, check or `exec` starts containers, which nefia cannot stop.
 
     They belong to Docker or Podman, so killing the service's processes leaves them running. A
     service has this fault if it ran before 0.10.0, or if its script was edited in place.
@@ -22,7 +22,7 @@ class ContainersNotFenced(KeyMissing, tag="containers_not_fenced"):
     )
     service: Public[str]
     key: Public[str]
-    """`before_start`, `run` or `on_promote`."""
+    """Such as `run`, `on_promote` or `check`."""
 
     says = (
         "{key} of {service} starts containers, which are not fenced, so after a switchover or a "
@@ -32,7 +32,7 @@ class ContainersNotFenced(KeyMissing, tag="containers_not_fenced"):
 
 
 class UnitNotFenced(KeyMissing, tag="unit_not_fenced"):
-    """A command or hook starts a systemd unit, which nefia neither gates nor fences.
+    """A command, hook, check or `exec` starts a systemd unit, which nefia neither gates nor fences.
 
     A service has this fault if it ran before 0.10.0, or if its script was edited in place.
     """
@@ -44,7 +44,7 @@ class UnitNotFenced(KeyMissing, tag="unit_not_fenced"):
     )
     service: Public[str]
     key: Public[str]
-    """`before_start`, `run`, `on_promote`, `ready` or `check`."""
+    """Such as `run`, `on_promote` or `check`."""
 
     says = (
         "{key} of {service} starts a systemd unit, which is not fenced, so after a switchover or a "
@@ -105,7 +105,7 @@ class UnitLeavesFence(MachineFault, tag="unit_leaves_fence"):
     subject_fields = ("unit", "key")
     unit: Public[str]
     key: Public[str]
-    """Such as `ExecStart`."""
+    """Such as `ExecStart` or `OnFailure`."""
     what: Public[str]
     """`containers` or `another unit`."""
 
@@ -113,11 +113,19 @@ class UnitLeavesFence(MachineFault, tag="unit_leaves_fence"):
         "{key}= of {unit} starts {what} outside the fence, so after a switchover or a failover "
         "that work may run on two nodes"
     )
-    advice = (
-        "run containers as kind: compose or as a Quadlet, and list any other unit as a service of "
-        "its own. To restart a unit only where it runs, write systemctl try-restart. If two copies "
-        "do no harm, add this fault's code to ignore_warnings"
-    )
+
+    def advised(self) -> str:
+        if self.key.startswith("Exec"):
+            cure = (
+                "run containers as kind: compose or as a Quadlet, and list any other unit as a "
+                "service of its own"
+            )
+        else:
+            cure = f"give the units in {self.key}= Type=oneshot, and let them leave nothing running"
+        return (
+            f"{cure}. To restart a unit only where it runs, write systemctl try-restart. If two "
+            "copies do no harm, add this fault's code to ignore_warnings"
+        )
 
 
 class CommandIsAlsoUnit(MachineFault, tag="command_is_also_unit"):

@@ -78,12 +78,20 @@ def _copied_path(raw: Scalar) -> str:
     return text
 
 
+def _env_file(raw: Scalar) -> str:
+    """No message quotes a value that is no path, since it may be a variable with a password."""
+    if not str(raw).startswith("/"):
+        raise InvalidValue('is not an absolute path; write it from "/". Variables belong in env')
+    return _copied_path(raw)
+
+
 _TCP = optional(DIAL_ADDRESS, absent=None)
 _URL = optional(Kind("URL", _url), absent=None)
 _STOP = duration(SHORTEST, LONGEST)
 ARGUMENTS = Texts(TEXT, MAX_ARGUMENTS)
 ABSOLUTE_PATH = Kind("absolute path", _absolute_path)
 COPIED_PATH = Kind("absolute path", _copied_path)
+ENV_FILE = Kind("absolute path", _env_file)
 AUTO = "auto"
 RETRY = "retry"
 YIELD = "yield"
@@ -250,6 +258,13 @@ class ServiceBase:
         "1m",
         "After this long, it is a fault if no node has the role, if several have it, or if the "
         "services have not followed it.",
+    )
+    accept_unfenced: bool = setting(
+        BOOLEAN,
+        False,
+        "Allow a command, check or `exec` that starts containers or units, as `docker run` does. "
+        "nefia [cannot stop them](../design/guarantees.md#limits-of-fencing), so they may run on "
+        "two nodes at once.",
     )
 
     @property

@@ -36,7 +36,7 @@ from nefia.config.schema.reactor import ReactorConfig
 from nefia.config.schema.service_base import (
     ABSOLUTE_PATH,
     ARGUMENTS,
-    COPIED_PATH,
+    ENV_FILE,
     finishes_jobs_key,
     kind_of,
 )
@@ -366,12 +366,6 @@ class ProgramBase(WithData):
         "The umask of the service's commands, apart from its checks. Empty: the guard's, which is "
         "`0077` under the shipped units.",
     )
-    accept_unfenced: bool = setting(
-        BOOLEAN,
-        False,
-        "Allow a command that starts containers or units, as `docker run` does. nefia [cannot stop "
-        "them](../design/guarantees.md#limits-of-fencing), so they may run on two nodes at once.",
-    )
 
     @property
     def account(self) -> tuple[str | None, str | None]:
@@ -420,7 +414,7 @@ class CommandConfig(ProgramBase):
         "which is `/` under systemd.",
     )
     env_file: str | None = setting(
-        optional(COPIED_PATH, absent=None),
+        optional(ENV_FILE, absent=None),
         "",
         "A file of [`NAME=value` lines](../guides/services.md#environment) with variables for the "
         "service's commands and checks. `env` wins over it. It counts as one of `files`.",

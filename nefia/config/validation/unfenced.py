@@ -1,4 +1,4 @@
-"""Finds the commands, hooks and units whose work would run outside their fence.
+"""Finds the commands, hooks, checks and units whose work would run outside their fence.
 
 Containers belong to their engine, and other units to systemd, so killing a service's processes
 leaves them running. The search is best effort, with the limits of `config.scripts`.
@@ -22,11 +22,13 @@ from nefia.api.remarks.unfenced import (
 from nefia.base.search_path import SearchPath
 from nefia.config import units
 from nefia.config.environment import search_path
+from nefia.config.schema.reactor import ReactorConfig
 from nefia.config.schema.service_base import Origin, ServiceBase
-from nefia.config.schema.services import CommandConfig, HookConfig, ProgramBase
+from nefia.config.schema.services import CommandConfig, HookConfig
 from nefia.config.schema.top_level import Config
 from nefia.config.scripts import scripts_of
-from nefia.config.validation.findings import Finding, services_of_kind
+from nefia.config.validation import reactor
+from nefia.config.validation.findings import Finding
 
 STARTING_KEYS = ("before_start", "run", "on_promote")
 CHECKING_KEYS = ("ready", "check")
@@ -37,6 +39,8 @@ _STARTS_CONTAINERS = re.compile(
     rf"(?<![\w.-])(?:docker|podman|nerdctl)(?:-compose|{_OPTIONS}[ \t]+(?:compose|container))?"
     rf"{_OPTIONS}[ \t]+(?:run|start|restart|up)(?![\w./-])"
 )
+_FOREGROUND_RUN = re.compile(rf"[ \t]run\b(?!{_OPTIONS}[ \t]+(?:--detach|-[it]*d[it]*)\b)")
+_REMOTE = re.compile(r"(?<![\w.])ssh[ \t][^;&|\n]*")
 _STARTS_UNIT = re.compile(
     r"""(?<![\w.-])(?:
         systemctl(?:[ \t]+-\S+)*[ \t]+(?:start|restart|reload-or-restart)
@@ -66,7 +70,7 @@ def check_starts(config: Config) -> Iterator[Finding]:
 
     Its scripts are a fact of the machine, since an edit must not keep the daemon from starting.
     """
-    for number, service in services_of_kind(config, ProgramBase):
+    for number, service in enumerate(config.services):
         if service.origin is Origin.CARRIED_OVER:
             continue
         for key, line in _unaccepted_lines(service):
@@ -76,12 +80,12 @@ def check_starts(config: Config) -> Iterator[Finding]:
 
 def in_new_services(config: Config) -> Iterator[KeyMissing]:
     """Yield the faults for which commands refuse this machine's scripts. Blocks."""
-    for _, service in services_of_kind(config, ProgramBase) if config.cluster.may_lead else ():
+    for service in config.services if config.cluster.may_lead else ():
         if service.origin is not Origin.CARRIED_OVER:
             yield from unfenced_starts(service)
 
 
-def unfenced_starts(service: ProgramBase) -> Iterator[KeyMissing]:
+def unfenced_starts(service: ServiceBase) -> Iterator[KeyMissing]:
     """Yield a fault for each command that starts such things, or whose scripts do. Blocks."""
     for key, line in _unaccepted_lines(service):
         yield from _faults(service, key, _with_scripts(line, search_path(service, key)))
@@ -124,22 +128,48 @@ def unit_faults(shown: units.Shown) -> Iterator[UnitLeavesFence]:
             yield UnitLeavesFence(shown["Id"], key, "another unit")
 
 
+def left_by_handler(shown: units.Shown) -> str:
+    """Return what a oneshot unit leaves running, as `UnitLeavesFence.what`, or "". Blocks."""
+    lines = (line for key in units.STARTING_KEYS for line in units.command_lines(shown[key]))
+    return _left_by("\n".join(_with_scripts(line, units.search_path(shown)) for line in lines))
+
+
+def _left_by(commands: str) -> str:
+    """Return what brief commands, such as a check, leave running on this machine, or "".
+
+    A container in the foreground is a probe or a job, which ends by itself.
+    """
+    local = _REMOTE.sub("", commands)
+    if _STARTS_CONTAINERS.search(_FOREGROUND_RUN.sub(" ;", local)):
+        return "containers"
+    if _STARTS_UNIT.search(local) or _DETACHED_SYSTEMD_RUN.search(local):
+        return "another unit"
+    return ""
+
+
 def _with_scripts(line: str, search: SearchPath) -> str:
     """Return the commands of a line and of its scripts."""
     scripts = (each.commands() for each in scripts_of(line, search))
     return _MENTION.sub("", "\n".join([line, *scripts]))
 
 
-def _unaccepted_lines(service: ProgramBase) -> Iterator[tuple[str, str]]:
-    for key in () if service.accept_unfenced else (*STARTING_KEYS, *CHECKING_KEYS):
+def _unaccepted_lines(service: ServiceBase) -> Iterator[tuple[str, str]]:
+    if service.accept_unfenced:
+        return
+    for key in (*STARTING_KEYS, *CHECKING_KEYS):
         if argv := getattr(service, key, ()):
             yield key, " ".join(argv)
+    if isinstance(service, ReactorConfig):
+        for key, words in reactor.command_lines(service):
+            yield key, " ".join(words)
 
 
-def _faults(service: ProgramBase, key: str, commands: str) -> Iterator[KeyMissing]:
-    if key in CHECKING_KEYS:
-        # A check's `docker run` or `systemd-run` is a probe, which ends by itself.
-        if _STARTS_UNIT.search(commands):
+def _faults(service: ServiceBase, key: str, commands: str) -> Iterator[KeyMissing]:
+    if key not in STARTING_KEYS:  # A check, or a Reactor's `exec`.
+        left = _left_by(commands)
+        if left == "containers":
+            yield ContainersNotFenced(service.name, key)
+        elif left:
             yield UnitNotFenced(service.name, key)
         return
     if isinstance(service, HookConfig) and not service.on_demote and _ADDS_ADDRESS.search(commands):

@@ -409,7 +409,8 @@ class EligibilityCheck:
 
 
 def _may_have_remarks(service: ServiceConfig) -> bool:
-    runs_programs = any(getattr(service, key, ()) for key in (*NEEDED_TO_START, "can_run"))
+    keys = (*NEEDED_TO_START, "can_run", "rules")
+    runs_programs = any(getattr(service, key, ()) for key in keys)
     is_old = service.origin is not Origin.NEW
     has_settings = bool(service.env or service.all_files)
     return runs_programs or is_old or service.created_interface is not None or has_settings
