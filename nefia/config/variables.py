@@ -7,10 +7,8 @@ for the program.
 
 from __future__ import annotations
 
-import json
 import os
 import re
-import shlex
 from collections.abc import Collection, Iterator, Sequence
 
 from nefia.base.env_file import is_inherited
@@ -30,7 +28,7 @@ def unexpanded(service: ServiceBase, from_file: Collection[str] = ()) -> Iterato
         if isinstance(setting.kind, Texts) and setting.kind.of is TEXT:
             argv = getattr(service, key)
             if named := _named_in(_plain_words(argv), own):
-                yield key, f"has {named}, which nothing expands; {_cure(service, key, own)}"
+                yield key, f"has {named}, which nothing expands; {_cure(service, key, named)}"
     values = {f"env.{name}": value for name, value in service.env}
     values |= {key: getattr(service, key) or "" for key in _URL_KEYS}
     for key, value in values.items():
@@ -71,34 +69,12 @@ def _gets_shell(before: Sequence[str]) -> bool:
     return False
 
 
-def _cure(service: ServiceBase, key: str, own: Collection[str]) -> str:
-    """Return the advice with the same command below a shell, as YAML."""
-    argv = getattr(service, key)
-    first = 0
-    addition = ""
+def _cure(service: ServiceBase, key: str, named: str) -> str:
+    """Return the advice. It does not repeat the command, whose other words may be secret."""
+    shell = f"/bin/sh, -c, 'exec PROGRAM ... \"{named}\" ...'"
     if key == "run" and getattr(service, "is_queue_worker", False):
-        if "--" in argv and not _named_in(argv[: argv.index("--")], own):
-            first = argv.index("--") + 1  # Only the task's command needs the shell.
-        else:
-            addition = "add finishes_jobs: true, and "
-    words = [
-        shlex.quote(word) if _gets_shell(argv[:place]) else _expanding(word, own)
-        for place, word in enumerate(argv)
-    ]
-    script = " ".join(["exec", *words[first:]])
-    as_yaml = json.dumps([*argv[:first], "/bin/sh", "-c", script], ensure_ascii=False)
-    return f"{addition}write {key}: {as_yaml}"
-
-
-def _expanding(word: str, own: Collection[str]) -> str:
-    """Quote a word for a shell, so that it expands the service's variables and nothing else."""
-    parts = []
-    position = 0
-    for found in _variables_in(word, own):
-        if text := word[position : found.start()]:
-            parts.append(shlex.quote(text))
-        parts.append(f'"{found[0]}"')
-        position = found.end()
-    if word[position:] or not parts:
-        parts.append(shlex.quote(word[position:]))
-    return "".join(parts)
+        return (
+            f"for the task's command, write --, {shell}. For an option of queue work, put all of "
+            "run below that shell, and add finishes_jobs: true"
+        )
+    return f"let a shell expand it, as in {key}: [{shell}]"

@@ -1,4 +1,4 @@
-"""A variable that would stay text is refused, and the line that the error prints works."""
+"""A variable that would stay text is refused, and the error's advice works."""
 
 import os
 import random
@@ -24,10 +24,6 @@ def mistake(directory, **keys):
         configure(directory, env=ENV, **keys)
     [said] = raised.value.details["mistakes"]
     return said
-
-
-def pasted(said):
-    return YAML(typ="safe").load(said.partition("write ")[2].removesuffix("."))
 
 
 @pytest.mark.parametrize("key", ["run", "before_start", "ready", "check", "can_run"])
@@ -82,30 +78,34 @@ def test_a_variable_of_the_file_fails_the_check_but_not_the_daemons_start(tmp_pa
     config = configure(tmp_path, run=["true", "${TOKEN}"], env_file=tmp_path / "app.env")
     checked = run("--config", str(config.path), "config", "check")
     assert checked.exit_code == 2
-    assert 'write run: ["/bin/sh", "-c", "exec true \\"${TOKEN}\\""]' in checked.stderr
+    assert "has ${TOKEN}, which nothing expands" in checked.stderr
 
     cured = configure(tmp_path, run=["true"], env_file=tmp_path / "app.env")
     assert dict(with_env_file(cured.services[0]).env)["FORMAT"] == "${TOKEN}"
 
 
-def test_the_printed_command_passes_the_words_with_the_values(tmp_path):
-    chance = random.Random(1)
-    texts = [*" '\"\\`#*;:,{[&|é~%-", "$1", "$(id)", "${OTHER}", "word "]
-    for _ in range(15):
-        words = [chance.choices([*texts, "${TOKEN}"], k=chance.randrange(5)) for _ in range(3)]
-        words = [*map("".join, words), "--token=$TOKEN"]
-        cure = pasted(mistake(tmp_path, run=["printf", "%s\\0", *words]))
-        argv = configure(tmp_path, env=ENV, **cure).services[0].run
-        printed = subprocess.check_output(argv, env=os.environ | ENV, text=True)
-        meant = [word.replace("${TOKEN}", TOKEN) for word in words[:-1]]
-        assert printed.split("\0") == [*meant, f"--token={TOKEN}", ""]
+def test_the_advice_repeats_no_argument_and_works(tmp_path):
+    said = mistake(tmp_path, run=["app", "--password", "hunter2", "--token=$TOKEN"])
+    assert "hunter2" not in said
+    filled = said.replace("PROGRAM ...", "printf %s").replace(" ...", "")
+    cure = YAML(typ="safe").load(filled.partition("as in ")[2].removesuffix("."))
+    argv = configure(tmp_path, env=ENV, **cure).services[0].run
+    assert subprocess.check_output(argv, env=os.environ | ENV, text=True) == TOKEN
 
 
-def test_the_cure_leaves_a_worker_a_worker(tmp_path):
+def test_the_advice_leaves_a_worker_a_worker(tmp_path):
     work = ["nefia", "queue", "work"]
-    cure = pasted(mistake(tmp_path, run=[*work, "--", "true", "$NEFIA_TASK_ID"]))
-    assert configure(tmp_path, **cure).services[0].is_queue_worker
-    assert "add finishes_jobs: true" in mistake(tmp_path, run=[*work, "--queue", "$TOKEN"])
+    said = mistake(tmp_path, run=[*work, "--", "true", "$NEFIA_TASK_ID"])
+    assert "add finishes_jobs: true" in said
+    words = YAML(typ="safe").load(f"[{said.partition('write ')[2].partition('. For')[0]}]")
+    assert configure(tmp_path, run=[*work, *words]).services[0].is_queue_worker
+
+
+@pytest.mark.parametrize("value", ["PW=hunter2", ["PW=hunter2"], {"PW": "hunter2"}])
+def test_a_variable_in_place_of_the_file_is_not_quoted(tmp_path, value):
+    said = mistake(tmp_path, env_file=value)
+    assert "env_file" in said
+    assert "hunter2" not in said
 
 
 @pytest.mark.parametrize(
