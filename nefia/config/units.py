@@ -8,7 +8,6 @@ import subprocess
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from functools import lru_cache
 from pathlib import Path
 from typing import TypeAlias
 
@@ -22,6 +21,8 @@ BOOTED = Path("/run/systemd/system")
 """It exists if the machine runs systemd: sd_booted(3)."""
 STARTED = Path("/run/systemd/units")
 """systemd keeps a link there for each unit that runs."""
+RELOADED = Path("/run/systemd")
+"""Each `daemon-reload` makes the generators' directories in it again."""
 KEPT_SECONDS = 300
 STARTING_KEYS = ("ExecCondition", "ExecStartPre", "ExecStart", "ExecStartPost", "ExecReload")
 """The commands that a unit runs on the leader, as opposed to those of its stop."""
@@ -34,6 +35,9 @@ _PLACES = ("/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin"
 
 Shown: TypeAlias = dict[str, str]
 """The properties of one unit, by name, as `systemctl show` prints them."""
+
+_recent: dict[tuple[str, ...], tuple[object, list[Shown]]] = {}
+"""The last answer to each question of `show_recent`, after the stamps under which it holds."""
 
 
 def parse_shown(output: str, names: Sequence[str]) -> list[Shown]:
@@ -64,19 +68,21 @@ def show(pattern: str, *names: str) -> list[Shown]:
 def show_recent(pattern: str, *names: str) -> list[Shown]:
     """Like `show`, for a check that repeats. Blocks.
 
-    A pattern makes systemd send all properties of each unit. So the answer is kept until a unit
-    is started, stopped, enabled or disabled, and at most for `KEPT_SECONDS`.
+    The answer is kept until a unit is started, stopped, enabled, disabled or reloaded, and at most
+    for `KEPT_SECONDS`. systemd reads the files of a unit that is not in use for each question, so
+    an edit of the named unit counts too.
     """
-    stamps = [int(time.monotonic() / KEPT_SECONDS)]
-    for directory in (STARTED, *sorted(DROP_INS.glob("*.wants"))):
+    edited = (DROP_INS / pattern, *map(Path, drop_ins_of(pattern)))
+    stamps: list[object] = [int(time.monotonic() / KEPT_SECONDS)]
+    for path in (STARTED, RELOADED, *sorted(DROP_INS.glob("*.wants")), *edited):
         with suppress(OSError):
-            stamps.append(directory.stat().st_mtime_ns)
-    return _show_once(pattern, names, tuple(stamps))
-
-
-@lru_cache(1)
-def _show_once(pattern: str, names: tuple[str, ...], _stamps: object) -> list[Shown]:
-    return show(pattern, *names)
+            stamps.append((path, path.stat().st_mtime_ns))
+    question = (pattern, *names)
+    kept_under, answer = _recent.get(question, (None, []))
+    if kept_under != stamps or not answer:
+        answer = show(pattern, *names)
+        _recent[question] = stamps, answer
+    return answer
 
 
 def words(value: str) -> list[str]:
@@ -107,7 +113,7 @@ def drop_ins_of(unit: str) -> list[str]:
 
 def files_of(unit: str) -> Iterator[str]:
     """Yield a unit's file, drop-ins, environment files and scripts. Some may not exist. Blocks."""
-    for shown in show(unit, *_FILE_KEYS, *_EXEC_KEYS, "WorkingDirectory"):
+    for shown in show_recent(unit, *_FILE_KEYS, *_EXEC_KEYS, "WorkingDirectory"):
         # These two are there even if systemd has yet to read them.
         yield str(DROP_INS / unit)
         yield from drop_ins_of(unit)

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from nefia.config.units import RELOADED
 from tests.lab.machines.images import scratch
 from tests.lab.machines.nspawn import nspawn
 from tests.lab.procedures import PUSH, YAML, form_cluster, own_config
@@ -57,6 +58,22 @@ def test_a_unit_that_leaves_its_fence_is_refused(site, line):
     }
     install(site, {f"{UNITS}/app.service": f"[Service]\n{line}\n", **scripts})
     assert "unit_leaves_fence" in configure(site, APP).type(PUSH, fails=True)
+
+
+def test_a_handler_that_stays_is_refused(site):
+    handler = f"{UNITS}/tell@.service"
+    app = f"[Unit]\nOnFailure=tell@%n.service\n{SLEEPS}"
+    install(site, {f"{UNITS}/app.service": app, handler: SLEEPS})
+    first = configure(site, APP)
+    assert "OnFailure= of app.service starts another unit" in first.type(PUSH, fails=True)
+    install(site, {handler: "[Service]\nType=oneshot\nExecStart=/bin/echo %i\n"})
+    first.type("nefia config check")
+
+
+def test_a_daemon_reload_shows_in_the_directory_that_nefia_watches(site):
+    first = site.machines[0]
+    stamp = f"stat --format=%y {RELOADED}"
+    assert first.type(stamp) != first.type(f"systemctl daemon-reload; {stamp}")
 
 
 def test_a_command_that_reaches_systemd_run_through_two_scripts_is_refused(site):
