@@ -89,7 +89,8 @@ OWN_PLACES = ("", "state_dir", "cluster.data_dir")
     "--sha256",
     "digest",
     metavar="DIGEST",
-    help="Refuse FILE unless it has this SHA-256, which `nefia backup` has printed.",
+    help="Refuse FILE unless it has this SHA-256, which `nefia backup` has printed. A backup "
+    "for a recipient's key needs it.",
 )
 @click.option("--dry-run", is_flag=True, help="Only check FILE and show what would be done.")
 @click.option("--yes", is_flag=True, help="Confirm that all old nodes are off, without asking.")
@@ -118,7 +119,7 @@ def restore(
 
     shown = Path("the input" if file == STREAM else file)  # Only messages use it.
     with _source(file) as source:
-        backup, digest = _open(source, shown, digest, identity, passphrase_file)
+        backup, digest = _open(source, shown, digest, identity, passphrase_file, dry_run=dry_run)
     manifest = backup.manifest
     summary = summarize(backup.snapshot)
     _show(shown, manifest, summary)
@@ -196,6 +197,8 @@ def _open(
     digest: str | None,
     identity: Path | None,
     passphrase_file: Path | None,
+    *,
+    dry_run: bool,
 ) -> tuple[Backup, str]:
     """Return the decrypted backup, and the file's SHA-256."""
     from nefia.storage.backup.archive import unpack
@@ -212,10 +215,11 @@ def _open(
         raise
     found = sealed.digest()
     _require_digest(file, found, digest)
-    if digest is None and not sealed.has_passphrase:
-        note(
-            "warning: anybody with the public key can make such a backup, and it decides what "
-            "runs as root. To prove that it is yours, add --sha256."
+    if digest is None and not (sealed.has_passphrase or dry_run):
+        raise InvalidArgument(
+            "anybody with the public key can make such a backup, and it decides what runs as root",
+            hint="add --sha256 with the digest that nefia backup has printed. If that is lost, and "
+            "nobody else could have replaced the file, give the digest that --dry-run shows",
         )
     return unpack(packed, str(file)), found
 

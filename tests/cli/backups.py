@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import shutil
 import tempfile
 import time
@@ -104,6 +105,8 @@ class Machine:
     def restore(self, *options: str, stdin: str | None = None):
         identity = self.root.with_name("identity")
         identity.write_text(f"# created by age-keygen\n{self.identity}\n")
+        if "--sha256" not in options and self.file.is_file():
+            options += ("--sha256", hashlib.sha256(self.file.read_bytes()).hexdigest())
         return run("restore", str(self.file), "--identity", str(identity), *options, stdin=stdin)
 
     def refuses(self, attempt, *words: str) -> None:

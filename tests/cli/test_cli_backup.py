@@ -125,7 +125,8 @@ def test_with_an_ssh_key(machine: Machine, tmp_path: Path) -> None:
     machine.refuses(lambda: run(*command), "holds no age key")
     plain = serialization.PrivateFormat.OpenSSH, serialization.NoEncryption()
     (tmp_path / "id").write_bytes(ssh.private_bytes(pem, *plain))
-    assert run(*command).exit_code == 0
+    digest = hashlib.sha256(machine.file.read_bytes()).hexdigest()
+    assert run(*command, "--sha256", digest).exit_code == 0
 
 
 def test_a_corrupt_file_changes_nothing(machine: Machine) -> None:
@@ -284,7 +285,9 @@ def test_a_backup_that_another_has_made_is_refused_by_its_digest(machine: Machin
     machine.lose()
     machine.refuses(lambda: machine.restore("--yes", "--sha256", earlier), "SHA-256")
     machine.refuses(lambda: machine.restore("--yes", "--sha256", earlier[:12]), "64 hex digits")
-    assert "add --sha256" in machine.restore("--dry-run").stderr
+    unproven = ("restore", str(machine.file), "--identity", str(machine.root.with_name("identity")))
+    machine.refuses(lambda: run(*unproven, "--yes"), "add --sha256")
+    assert run(*unproven, "--dry-run").exit_code == 0
     restored = machine.restore(
         "--yes", "--sha256", hashlib.sha256(machine.file.read_bytes()).hexdigest().upper()
     )
@@ -451,7 +454,8 @@ def test_a_backup_goes_through_stdout_and_stdin(machine: Machine) -> None:
         with tempfile.TemporaryFile() as stdin:
             stdin.write(content)
             stdin.seek(0)
-            return run("restore", "-", "--identity", str(identity), "--yes", stdin=stdin)
+            proof = ("--sha256", hashlib.sha256(content).hexdigest())
+            return run("restore", "-", "--identity", str(identity), *proof, "--yes", stdin=stdin)
 
     machine.refuses(lambda: restore(made.stdout_bytes[:-1]), "input is corrupt or incomplete")
     assert f"SHA-256: {digest}" in restore(made.stdout_bytes).stdout

@@ -77,7 +77,9 @@ def test_the_backup_restores_all_but_the_links(site, release, said):
     [hub] = site.machines
     hub.install("/run/home/key", said["backup_identity"], 0o600)
     hub.path("/run/home/hub.age").write_bytes((FIXTURES / release / "hub.age").read_bytes())
-    hub.type("nefia restore hub.age --identity key --yes")
+    hub.type(
+        "nefia restore hub.age --identity key --sha256 $(sha256sum <hub.age | cut -c-64) --yes"
+    )
     hub.start()
     site.serving()
     check(hub, said, [command for command in said["listings"] if command in IN_A_BACKUP])

@@ -272,7 +272,8 @@ def test_the_nightly_backup_is_watched_and_restores_a_lost_site(
     inboxes.install_ca(new)
     shutil.copy(store.files()[-1], new.root / "nefia.age")
     shutil.copy(store.key, new.root / "backup.key")
-    new.type(f"nefia restore nefia.age --identity backup.key --addr {new.ip}:9700 --yes")
+    digest = "--sha256 $(sha256sum <nefia.age | cut -c-64)"
+    new.type(f"nefia restore nefia.age --identity backup.key {digest} --addr {new.ip}:9700 --yes")
     new.type("systemctl enable --now nefia")
     assert (new.root / CA_KEY).read_bytes() == ca_key
     assert "after-the-move" in site.leader().type("nefia tunnel list")

@@ -178,6 +178,7 @@ def restore(company: Company, node: DockerMachine, image: Image) -> None:
     assert not company.answers()
     load(image, node)
     page.start(node)
+    node.type("sha256sum <nefia.age | cut -c-64 >nefia.sha256")
     for command in page.RESTORE:
         node.type(command)
     assert not node.succeeds(f"{INSIDE} test -e /tmp/backup.key")

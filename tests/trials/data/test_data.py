@@ -195,8 +195,9 @@ class Operator:
         """The backup names the first machine as the holder, whose copy may be old by now."""
         for machine in self.site.machines:
             self._empty(machine)
-        told = self.first.type("nefia restore /root/nefia.age --identity /root/backup.key --yes")
-        assert "nefia data accept --accept-loss" in told
+        digest = "--sha256 $(sha256sum </root/nefia.age | cut -c-64)"
+        restore = f"nefia restore /root/nefia.age --identity /root/backup.key {digest} --yes"
+        assert "nefia data accept --accept-loss" in self.first.type(restore)
         self._grow()
 
     def recover(self):

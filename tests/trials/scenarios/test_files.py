@@ -79,7 +79,8 @@ def destroy_and_restore(hub: ManualHub, source: NspawnMachine) -> NspawnMachine:
     new = add_with_haproxy(hub.site, source.node_id)
     (new.root / "nefia.age").write_bytes(sealed)
     new.write("backup.key", f"{identity}\n")
-    new.type(f"nefia restore nefia.age --identity backup.key --addr {new.ip}:9700 --yes")
+    digest = "--sha256 $(sha256sum <nefia.age | cut -c-64)"
+    new.type(f"nefia restore nefia.age --identity backup.key {digest} --addr {new.ip}:9700 --yes")
     new.type("systemctl enable --now nefia")
     return new
 
