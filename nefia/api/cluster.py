@@ -133,6 +133,8 @@ class Invite(Local[Invited]):
     sealed_key: Annotated[Name, Meta(max_length=MAX_SEALED_KEY_CHARACTERS)] = ""
     """The operator key for the new node, encrypted with a secret. `nefia cluster invite` sets this,
     and appends the secret to the token."""
+    force: bool = False
+    """Hand on this member's settings, although it has edits that no push has copied."""
 
 
 class AddPeer(MemberChange[PeerAdded]):

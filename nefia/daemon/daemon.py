@@ -205,7 +205,8 @@ async def _require_no_peer_cluster(config: Config, store: FileStore) -> None:
         identity.node_id, identity.instance_id, "", incarnation, cluster.advertise_addr
     )
     setting = DialContext(clock=clock, network=network, local=lambda: me, trust=Trust)
-    prober = PeerProber(known_peers(config), lambda: me, partial(look, setting))
+    former = frozenset(read_members(config.state_dir))
+    prober = PeerProber(known_peers(config), lambda: me, partial(look, setting), former)
     await prober.require_no_cluster()
 
 
@@ -827,7 +828,8 @@ def make_dispatcher(
 def _read_settings(config: Config) -> Settings:
     """Blocks, since it reads the known peers and the services' files."""
     peers = known_peers(config) if config.cluster.enabled else ()
-    return evolve(Settings.of(config), peers=peers)
+    former = frozenset(read_members(config.state_dir))
+    return evolve(Settings.of(config), peers=peers, former_members=former)
 
 
 def _not_clustered() -> NotInitialized:

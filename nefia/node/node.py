@@ -301,7 +301,8 @@ class Node:
 
     def _wire_cluster(self) -> None:
         settings, clock, mesh, replica = self._settings, self._clock, self._mesh, self.replica
-        self.prober = prober = PeerProber(settings.peers, self._identity, mesh.look)
+        prober = PeerProber(settings.peers, self._identity, mesh.look, settings.former_members)
+        self.prober = prober
         self.bootstrapper = Bootstrapper(replica, self._store, clock, settings, prober, _utc_ms)
         self.duplicates = DuplicateClusterResolver(replica, clock, prober, lambda: self.services)
         self._split_brain = SplitBrainDetector(self._raft, clock, prober)

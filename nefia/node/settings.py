@@ -53,6 +53,10 @@ _OF_MACHINE = ("/run", "/var/lib")
 """The places for what a unit reads, and what is meant to differ between the nodes."""
 
 
+class PathDigest(str):
+    """The digest of a path, which a push and `join` rewrite for each node's directory."""
+
+
 class SecretDigest(str):
     """The digest of what may hold a secret. Guesses can be tested against it, so it never leaves
     this node as it is."""
@@ -99,6 +103,8 @@ class Settings:
     apply_timeout: float
     max_pool: int
     transport_timeout: float
+    former_members: frozenset[str] = frozenset()
+    """See `PeerProber.former`."""
     snapshots: SnapshotSettings = field(factory=SnapshotSettings)
     config_digests: Mapping[str, str] = field(factory=dict)
     """The result of `config_digests`."""
@@ -178,18 +184,22 @@ def config_digests(config: Config) -> dict[str, str]:
             values[f"{prefix}on_failure"] = RETRY
         compared = {**compared_stop_timeout(service), **kind_of(service).compared_as}
         values |= {prefix + key: value for key, value in compared.items()}
-    digests = {
-        key: SecretDigest(digest_of(value)) if _may_be_secret(value) else digest_of(value)
-        for key, value in values.items()
-    }
+    digests = {key: _digest_of_setting(value) for key, value in values.items()}
     return digests | file_digests(config)
+
+
+def _digest_of_setting(value: object) -> str:
+    digest = digest_of(value)
+    if isinstance(value, Path):
+        return PathDigest(digest)
+    return SecretDigest(digest) if _may_be_secret(value) else digest
 
 
 def _may_be_secret(value: object) -> bool:
     """Variables, commands, headers, payloads and URLs can all hold a token."""
     if isinstance(value, str):
         return "://" in value
-    return bool(value) and not isinstance(value, int | float | Path)
+    return bool(value) and not isinstance(value, int | float)
 
 
 def file_digests(config: Config) -> dict[str, str]:

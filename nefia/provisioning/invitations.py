@@ -29,6 +29,7 @@ from nefia.base.caller import caller_user, set_caller
 from nefia.base.clock import LogThrottle
 from nefia.base.errors import (
     AlreadyMember,
+    Conflict,
     InvalidArgument,
     NefiaError,
     NotLeader,
@@ -37,7 +38,14 @@ from nefia.base.errors import (
     TLSFailed,
 )
 from nefia.base.streams import HandshakeLimiter, remote_name
-from nefia.base.text import format_address, format_second, parse_address, parse_node_id, printable
+from nefia.base.text import (
+    format_address,
+    format_second,
+    listed,
+    parse_address,
+    parse_node_id,
+    printable,
+)
 from nefia.config import Config
 from nefia.config.push.store import Version
 from nefia.config.schema.top_level import tls_files
@@ -87,6 +95,8 @@ AWAITED_SECONDS = 24 * 3600.0
 MAX_INVITATIONS = 16
 POLL_SECONDS = 1.0
 OPEN_SECONDS = 5.0
+DRIFT_SECONDS = 7.0
+"""Equal edits on all members show as drift until each has read its files again."""
 VOUCHED_SECONDS = 300.0
 """How long the leader accepts a signed addition. It allows for clocks that differ."""
 REASON = "it was invited"
@@ -192,6 +202,8 @@ class Inviter:
         self._path = config.state_dir / FILE_NAME
         self._old_paths = [config.state_dir / name for name in (FORMAT_2_NAME, FORMAT_1_NAME)]
         self._invitations = _read(next(filter(Path.exists, (self._path, *self._old_paths)), None))
+        self._forced: set[str] = set()
+        """The secrets of the invitations that were made with `force` since the daemon's start."""
         self._one_write = trio.CapacityLimiter(1)
         """Keeps an earlier list from overwriting a later one."""
         self._changed = trio.Event()
@@ -211,11 +223,13 @@ class Inviter:
             await self._add_joined_nodes()
             await self._wait_for_change()
 
-    async def invite(self, node_id: str, witness: bool = False, sealed_key: str = "") -> Invited:
+    async def invite(
+        self, node_id: str, witness: bool = False, sealed_key: str = "", force: bool = False
+    ) -> Invited:
         """Create an invitation.
 
-        Raises AlreadyMember, InvalidArgument, NoLeader, Overloaded, Permission, and TLSFailed
-        without the CA key or a port.
+        Raises AlreadyMember, Conflict, InvalidArgument, NoLeader, Overloaded, Permission, and
+        TLSFailed without the CA key or a port.
         """
         try:
             parse_node_id(node_id)
@@ -224,6 +238,8 @@ class Inviter:
         self._require_non_member(node_id)
         self._first_second(node_id)  # It refuses an id whose new certificate would be revoked.
         authority = await self._outside.in_thread(self._load_ca)
+        if not (witness or force):
+            await self._require_no_edits(node_id)
         self._require_room(node_id)
         [certificate] = parse_certificates(authority.certificate)
         token = Token.make(certificate)
@@ -236,6 +252,8 @@ class Inviter:
                 hint="when that has finished, run the command where nefia cert rotate-ca ran",
             )
         invitation.witness = witness
+        if force:
+            self._forced.add(invitation.secret)
         if not witness:  # A witness never gets the operator key.
             invitation.sealed_key = sealed_key
         step = InvitationStep(node_id, invitation.user, witness)
@@ -258,6 +276,20 @@ class Inviter:
             raise TLSFailed("no port could be opened for new machines; the log says why")
         _log.info("invited", node_id=node_id, until=format_second(until), port=self._address)
         return Invited(self._address, str(token), format_second(until))
+
+    async def _require_no_edits(self, node_id: str) -> None:
+        """The new server would get them, and run other settings after a failover."""
+        monitor = self._node().drift_monitor
+        with self._outside.move_on_after(DRIFT_SECONDS):
+            while monitor.unpushed_edits():
+                await self._outside.sleep(POLL_SECONDS)
+        if keys := monitor.unpushed_edits():
+            raise Conflict(
+                f"{node_id} would get the settings of {self._config.node_id}, which differs from "
+                f"other members in {listed(keys)}",
+                hint="run nefia config push on a node that has the right settings, and try again. "
+                f"To hand them on as they are, run nefia cluster invite {node_id} --force",
+            )
 
     def _require_room(self, node_id: str) -> None:
         others = (each for each in self._invitations if each.node_id != node_id)
@@ -450,6 +482,8 @@ class Inviter:
         invitation.address = address
         invitation.began = began
         await self._save()
+        if not (invitation.witness or invitation.secret in self._forced):
+            await self._require_no_edits(node_id)
         await node.invitations.record(
             InvitationStep(node_id, invitation.user, invitation.witness, use)
         )
@@ -462,7 +496,6 @@ class Inviter:
             peers=[Peer(each.id, each.address) for each in node.configuration.members],
             certificate=certificate,
             sealed_key=invitation.sealed_key,
-            drift=node.drift_monitor.keys_unlike_leader(),
         )
         text = await self._outside.in_thread(lambda: make().encode())
         _log.info("certificate_issued", node_id=node_id, key=invitation.key)

@@ -23,7 +23,6 @@ from nefia.base.text import (
     format_size,
     ip_of,
     is_loopback,
-    listed,
     parse_address,
 )
 from nefia.config import Config, carried_over
@@ -149,12 +148,10 @@ def answer_for(
     peers: list[Peer],
     certificate: bytes,
     sealed_key: str,
-    drift: list[str],
 ) -> JoinAnswer:
     """Return an answer with `config`, which is in force, and with the files on this disk.
 
-    `drift` names the settings that the other members do not share. Raises NefiaError, OSError and
-    ValueError.
+    Raises NefiaError, OSError and ValueError.
     """
     assert config.path is not None, "only the file of a daemon names certificates"
     assert config.cluster.tls_ca_file is not None
@@ -172,12 +169,6 @@ def answer_for(
         remarks.append(
             f"http: is not copied, because {config.http.listen} is not an address of this machine; "
             "add it to nefia.yaml"
-        )
-    if is_server and drift:
-        remarks.append(
-            f"this machine has the settings of {config.node_id}, which differs from other members "
-            f"in {listed(drift)}; once it is added, run nefia config push on a node that has the "
-            "right settings"
         )
     return JoinAnswer(
         node_id=new.node_id,

@@ -44,6 +44,7 @@ class Member1:
     locks: tuple[RevokedName, ...] = ()
     cluster_id: str = CLUSTER
     recorded: list[InvitationStep] = field(factory=list)
+    edits: list[str] = field(factory=list)
 
     @property
     def replica(self) -> SimpleNamespace:
@@ -56,7 +57,10 @@ class Member1:
 
     prober = membership = forwarder = invitations = property(lambda self: self)
     machine = SimpleNamespace(history_after=lambda number: [])
-    drift_monitor = SimpleNamespace(keys_unlike_leader=list)
+
+    @property
+    def drift_monitor(self) -> SimpleNamespace:
+        return SimpleNamespace(unpushed_edits=lambda: self.edits)
 
     async def record(self, step: InvitationStep) -> int:
         self.recorded.append(step)

@@ -14,6 +14,7 @@ import trio
 
 from nefia.base.errors import (
     AlreadyMember,
+    Conflict,
     NefiaError,
     NoLeader,
     Permission,
@@ -60,6 +61,20 @@ async def test_a_machine_joins_and_is_added_once_its_daemon_runs(scene: Scene) -
     stored = scene.directory / invitations.FILE_NAME
     assert json.loads(stored.read_text()) == []
     assert stored.stat().st_mode & 0o777 == 0o600
+
+
+async def test_unpushed_edits_are_handed_on_only_by_force(scene: Scene) -> None:
+    earlier = (*await scene.invite(), new_key())
+    scene.member.edits.append("services[0].run")
+    with pytest.raises(Conflict, match=r"differs from other members in services"):
+        await scene.invite("node-3")
+    with pytest.raises(NefiaError, match=r"differs from other members in services"):
+        await join(*earlier)
+    for node_id, options in {"node-3": {"force": True}, "node-4": {"witness": True}}.items():
+        invited = await scene.inviter.invite(node_id, **options)
+        assert (await join(invited.address, Token.parse(invited.token))).node_id == node_id
+    scene.member.edits.clear()
+    assert (await join(*earlier)).node_id == "node-2"
 
 
 async def test_a_node_that_is_removed_at_once_is_not_added_again(scene: Scene) -> None:

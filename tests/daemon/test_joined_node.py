@@ -14,6 +14,7 @@ from unittest.mock import Mock
 
 import pytest
 from msgspec import UNSET
+from ruamel.yaml import YAML
 
 from nefia.api.status import ConfigVersions
 from nefia.base.errors import ServiceFailed
@@ -49,7 +50,9 @@ async def invited(cluster, name):
     new.id, new.address, new.directory = name, f"127.0.0.1:{port}", cluster.directory / name
     new.setup, new.daemon = copy(first.setup), None
     new.setup.config = str(new.directory / "nefia.yaml")
-    line = (await nefia(first.setup.config, "cluster", "invite", name)).stdout
+    answer = await nefia(first.setup.config, "cluster", "invite", name)
+    assert answer.exit_code == 0, answer.stderr
+    line = answer.stdout
     place = ["--state-dir", str(new.directory / "state"), "--addr", new.address]
     return new, [new.setup.config, *shlex.split(line)[1:], *place]
 
@@ -63,7 +66,8 @@ async def test_a_joined_node_keeps_the_edits_since_the_last_push():
         for member in cluster.members:
             (member.directory / "token").write_text("n" * 40)
         new, words = await invited(cluster, "node-4")
-        assert (await nefia(*words)).exit_code == 0
+        joined = await nefia(*words)
+        assert joined.exit_code == 0, joined.stderr
         await new.start()
         await soon(lambda: new.node.status().config_version == ConfigVersions(cluster=1, node=1))
         await soon(lambda: "node-4" in first.node.configuration.voters)
@@ -74,6 +78,35 @@ async def test_a_joined_node_keeps_the_edits_since_the_last_push():
         assert [code for code, _ in found[:3]] == ["invited", "invitation_used", "added"]
         assert len({user for _, user in found[:3]}) == 1
         assert found[0][1].endswith(" on node-1")
+
+
+@pytest.mark.release
+async def test_a_member_with_an_edit_of_its_own_invites_only_by_force():
+    async with tls_cluster() as cluster:
+        first = cluster.members[0]
+        add_reactor(first)
+        assert (await nefia(first.setup.config, "config", "push", "--yes")).exit_code == 0
+        path = first.directory / Path(first.setup.config).name
+        settings = YAML(typ="safe").load(path)
+        settings["services"][0]["stop_timeout"] = "7s"
+        path.write_text(json.dumps(settings))
+        await first.daemon._reload()
+        await soon(lambda: first.node.drift_monitor.unpushed_edits())
+        invite = (first.setup.config, "cluster", "invite", "node-4")
+        refused = await nefia(*invite)
+        assert refused.exit_code != 0
+        assert "in services[0].stop_timeout." in refused.stderr
+        assert (await nefia(*invite, "--force")).exit_code == 0
+
+
+async def test_the_only_member_with_the_ca_key_is_removed_only_if_confirmed():
+    async with tls_cluster() as cluster:
+        first = cluster.members[0]
+        remove = (first.setup.config, "cluster", "remove-peer", first.id, "--forward")
+        assert "needs confirmation" in (await nefia(*remove)).stderr
+        assert (await nefia(*remove, "--dry-run")).exit_code == 0
+        assert first.id in first.node.configuration.ids
+        assert (await nefia(*remove, "--yes")).exit_code == 0
 
 
 async def test_revoking_an_invited_node_locks_it_out_and_ends_its_token():

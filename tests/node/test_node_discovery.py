@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ from nefia.base.errors import PeerUnreachable
 from nefia.config import PeerConfig, load
 from nefia.config.schema.services import HookConfig, WireguardConfig
 from nefia.daemon.reload import FILES_SECONDS
+from nefia.net.dialer import PeerRefused
 from nefia.net.handshake import LocalIdentity, Welcome
 from nefia.net.link import REFRESH_SECONDS
 from nefia.node.cluster.discovery import PeerProber
@@ -71,6 +73,21 @@ async def test_a_node_that_appears_during_a_probe_round_is_probed_in_the_next() 
     around = PeerProber((PeerConfig(id="n2", address="n2:9700"),), lambda: me, look)
     assert [answer.peer.id for answer in await around.ask()] == ["n2"]
     assert {answer.peer.id for answer in await around.ask()} == {"n2", "n3"}
+
+
+@pytest.mark.parametrize(
+    ("former", "error", "is_refused"),
+    [({"n2"}, PeerUnreachable, True), ({"n2"}, PeerRefused, False), ((), PeerUnreachable, False)],
+)
+async def test_init_is_refused_beside_a_silent_former_member(former, error, is_refused) -> None:
+    async def look(address: str, _peer: str, _seconds: float) -> Welcome:
+        raise error(address)
+
+    me = LocalIdentity("n1", "data-of-n1", "", "run")
+    peers = (PeerConfig(id="n2", address="n2:9700"),)
+    prober = PeerProber(peers, lambda: me, look, frozenset(former))
+    with pytest.raises(PeerUnreachable, match="may still run") if is_refused else nullcontext():
+        await prober.require_no_cluster()
 
 
 async def test_a_snapshot_message_does_no_harm(cluster: Cluster) -> None:

@@ -33,7 +33,7 @@ STATUSES_PER_ROUND = 16
 """The most `status` and `members` requests that are answered in one round of the event loop. They
 have their own queue, so that a load balancer's probe never waits behind lists."""
 
-Invite: TypeAlias = Callable[[str, bool, str], Awaitable[Invited]]
+Invite: TypeAlias = Callable[[str, bool, str, bool], Awaitable[Invited]]
 """Takes the parameters of the action `invite`, and returns its result."""
 
 
@@ -127,7 +127,7 @@ class ClusterActions:
                 "invitations need TLS, which is not enabled on this node",
                 hint="use nefia cluster add-peer, or enable TLS (docs/operate/certificates.md)",
             )
-        return await self._invite(request.id, request.witness, request.sealed_key)
+        return await self._invite(request.id, request.witness, request.sealed_key, request.force)
 
     @performs(api.AddPeer)
     async def add_peer(self, request: api.AddPeer) -> PeerAdded:

@@ -61,7 +61,7 @@ class InitializedWithoutTls(AlreadyInitialized):
 @click.option(
     "--force",
     is_flag=True,
-    help="Create a cluster even if a peer already belongs to one, and keep this one.",
+    help="Create a cluster even if a peer has one or a former member is silent, and keep this one.",
 )
 @click.option(
     "--tls",

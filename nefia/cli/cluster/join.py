@@ -81,9 +81,14 @@ JOINED_CLUSTER = "# Joined the cluster "
     is_flag=True,
     help="Invite a witness. It votes, but gets no services, files or operator key.",
 )
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Hand on this member's settings, although it has edits that no push has copied.",
+)
 @timeout_option
 @pass_setup
-def invite(setup: Setup, node_id: str, witness: bool) -> None:
+def invite(setup: Setup, node_id: str, witness: bool, force: bool) -> None:
     """Print the command with which a new machine joins.
 
     It is valid for one hour. Run this on a member that has the CA key, such as the one where `init
@@ -94,7 +99,7 @@ def invite(setup: Setup, node_id: str, witness: bool) -> None:
     from nefia.tls.invitation import Token
 
     sealed, passphrase = ("", b"") if witness else _sealed_operator_key(setup)
-    answer = setup.answer(Invite(node_id, witness, sealed))
+    answer = setup.answer(Invite(node_id, witness, sealed, force))
     token = evolve(Token.parse(answer.result.token), passphrase=passphrase)
     command = f"nefia cluster join {answer.result.address} --token {token}"
     show(answer.json | {"token": str(token)}, command)

@@ -20,8 +20,15 @@ from nefia.api.remarks.net import ListensOnLoopback
 from nefia.base.errors import ChangeInProgress, NefiaError
 from nefia.cli.cluster import lost_member
 from nefia.cli.completion import node_ids
+from nefia.cli.confirmation import confirm
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup, with_retries
-from nefia.cli.options import argument_or_option, changing, forward_option, if_needed_option
+from nefia.cli.options import (
+    argument_or_option,
+    changing,
+    forward_option,
+    if_needed_option,
+    yes_option,
+)
 from nefia.cli.output import Spinner, joined, label_of, line, note, show, show_data, show_table
 
 R = TypeVar("R")
@@ -136,9 +143,10 @@ def _show_preview(result: MembershipChanged) -> bool:
 @dry_run_option
 @reason_option
 @forward_option
+@yes_option
 @changing
 @pass_setup
-def remove_peer(setup: Setup, /, node_id: str, **params: Any) -> None:
+def remove_peer(setup: Setup, /, node_id: str, yes: bool, **params: Any) -> None:
     """Remove a member from the cluster. Run this on the leader.
 
     With --if-needed, any member takes the command.
@@ -150,8 +158,7 @@ def remove_peer(setup: Setup, /, node_id: str, **params: Any) -> None:
         if (status.node_id, status.state) == (node_id, "Removed"):  # It has no leader to ask.
             show(PeerRemoved(changed=False), unchanged)
             return
-    with suppress(NefiaError):  # The removal reports whatever stands in its way.
-        _warn_of_ca_key(setup, node_id)
+    _confirm_loss_of_ca_key(setup, request, yes=yes)
     made_before = lost_member.access_made_on(setup, node_id) if request.revoke else None
     answer = _change(setup, request, if_needed=request.if_needed)
     if answer.result.warning:
@@ -167,12 +174,19 @@ def remove_peer(setup: Setup, /, node_id: str, **params: Any) -> None:
         lost_member.show_secrets(setup, node_id)
 
 
-def _warn_of_ca_key(setup: Setup, node_id: str) -> None:
-    """Say so if no member would be left to renew certificates and to invite nodes."""
-    status = setup.call(GetStatus())
-    if not status.certificate_expires_at or status.ca_key_on not in ("", node_id):
-        return
-    members = setup.call(CertificateSurvey()).members
+def _confirm_loss_of_ca_key(setup: Setup, request: RemovePeer, *, yes: bool) -> None:
+    """Ask if no member would be left to renew certificates and to invite nodes.
+
+    The key of a machine that is down or stolen cannot be saved now, so that only gets a warning.
+    """
+    node_id = request.id
+    try:
+        status = setup.call(GetStatus())
+        if not status.certificate_expires_at or status.ca_key_on not in ("", node_id):
+            return
+        members = setup.call(CertificateSurvey()).members
+    except NefiaError:
+        return  # The removal reports whatever stands in its way.
     holders = {each.id for each in members if each.report and each.report.signs_for}
     is_silent = any(each.id == node_id and each.report is None for each in members)
     may_have_key = status.ca_key_on == node_id or any(status.find(CaKeyMissing))
@@ -187,6 +201,8 @@ def _warn_of_ca_key(setup: Setup, node_id: str) -> None:
         "cluster-ca-key.pem from that node or from a backup to another member, or run nefia cert "
         "rotate-ca."
     )
+    if holders and not (request.revoke or request.dry_run):
+        confirm(f"Remove {node_id}, and with it the only CA key?", yes=yes)
 
 
 def _show_revocation(node_id: str, result: PeerRemoved) -> None:

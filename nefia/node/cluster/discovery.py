@@ -13,8 +13,9 @@ from typing import TypeAlias
 import trio
 from attrs import field, frozen
 
-from nefia.base.errors import NefiaError, OtherCluster, TLSFailed
+from nefia.base.errors import NefiaError, OtherCluster, PeerUnreachable, TLSFailed
 from nefia.config import PeerConfig
+from nefia.net.dialer import PeerRefused
 from nefia.net.handshake import ClusterClaim, ClusterView, LocalIdentity, UnverifiedClaim, Welcome
 from nefia.raft.quorum import majority
 
@@ -34,6 +35,11 @@ class PeerAnswer:
 
     peer: PeerConfig
     result: Welcome | NefiaError
+
+    @property
+    def is_silent(self) -> bool:
+        """True if its daemon may run. A refused connection shows that it does not."""
+        return isinstance(self.result, PeerUnreachable) and not isinstance(self.result, PeerRefused)
 
     @property
     def claim(self) -> ClusterClaim | None:
@@ -68,6 +74,8 @@ class PeerProber:
     """The peers in nefia.yaml."""
     me: Callable[[], LocalIdentity]
     look: Look
+    former: frozenset[str] = frozenset()
+    """The `peers` with which this node has been in a cluster, before it lost its data."""
     met: dict[str, PeerConfig] = field(factory=dict)
     """Members of other clusters that have contacted this node, by id. Through them, a wiped member
     finds its cluster and two clusters find each other, even without `peers`."""
@@ -99,7 +107,11 @@ class PeerProber:
         return tuple(PeerAnswer(peer, result[peer.id]) for peer in others)
 
     async def require_no_cluster(self) -> None:
-        """Raise OtherCluster if a peer has a cluster, or TLSFailed if TLS hides whether it has."""
+        """Raise OtherCluster if a peer has a cluster, or TLSFailed if TLS hides whether it has.
+
+        Raise PeerUnreachable if a former member may be running behind a network partition. Any
+        other peer may be silent, since its machine may not exist before the first `init`.
+        """
         answers = await self.ask()
         if found := clustered_peers(answers):
             raise OtherCluster(
@@ -111,6 +123,13 @@ class PeerProber:
         for answer in answers:
             if isinstance(answer.result, TLSFailed) and answer.claim is None:
                 raise answer.result
+            if answer.peer.id in self.former and answer.is_silent:
+                raise PeerUnreachable(
+                    f"this node has been in a cluster with {answer.peer.id}, which does not "
+                    f"answer ({answer.result}), and may still run the services",
+                    hint="repair the network, and add this node again. If that cluster is gone "
+                    "for good, run nefia cluster init --force",
+                )
 
     def hint(self, answers: Sequence[PeerAnswer] = ()) -> str:
         """Tell the operator what to do for an uninitialized node. `answers` is empty at first.

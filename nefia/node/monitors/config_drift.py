@@ -41,7 +41,15 @@ from nefia.net.calls import Calls
 from nefia.net.handshake import Welcome
 from nefia.node.placement.member_health import MAX_REASON_CHARACTERS, MemberHealth
 from nefia.node.replication.forwarding import Forwarder
-from nefia.node.settings import DIGEST_BYTES, IMAGE, PIN, FileDigest, SecretDigest, digest_of
+from nefia.node.settings import (
+    DIGEST_BYTES,
+    IMAGE,
+    PIN,
+    FileDigest,
+    PathDigest,
+    SecretDigest,
+    digest_of,
+)
 
 CHECK_SECONDS = 5.0
 ASK_SECONDS = 1.0
@@ -146,7 +154,7 @@ class DriftMonitor:
         """The digests that anybody may see."""
         public = {key: it for key, it in self._raw.items() if not isinstance(it, SecretDigest)}
         public.pop(PIN, None)
-        return public
+        return {key: str(it) for key, it in public.items()}  # msgspec encodes no subclass.
 
     def update_files(self, files: Mapping[str, str]) -> None:
         """Replace the digests that `file_digests` makes."""
@@ -317,6 +325,17 @@ class DriftMonitor:
             return []
         return [key for key in found[0] if all(key in keys for keys in found)]
 
+    def unpushed_edits(self) -> list[str]:
+        """Return those of `keys_unlike_leader` that a push would make equal."""
+        keys = filter(self._is_pushed, self.keys_unlike_leader())
+        return [key for key in keys if not isinstance(self._raw.get(key), PathDigest)]
+
+    def _is_pushed(self, key: str) -> bool:
+        digest = self._raw.get(key)
+        if isinstance(digest, FileDigest):
+            return digest.is_pushed
+        return not key.startswith(("cluster.", IMAGE))
+
     @property
     def warning(self) -> ConfigDrift | None:
         """The warning for the status, if drift is known. A leader's is about the other members."""
@@ -333,9 +352,7 @@ class DriftMonitor:
         keys = dict.fromkeys(key for each in found for key in self._keys_of(each) or ())
         digests = {key: it for key in keys if isinstance(it := self._raw.get(key), FileDigest)}
         unpushed = tuple(path for path, digest in digests.items() if not digest.is_pushed)
-        push_helps = any(
-            not (key.startswith(("cluster.", IMAGE)) or key in unpushed) for key in keys
-        )
+        push_helps = any(map(self._is_pushed, keys))
         needs_restart = any(key.startswith("cluster.") for key in keys)
         has_images = any(key.startswith(IMAGE) for key in keys)
         return ConfigDrift(

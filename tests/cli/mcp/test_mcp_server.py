@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from typing import Any
+from unittest.mock import Mock, patch
 
 import pytest
 from attrs import define, field
@@ -15,6 +16,7 @@ from msgspec import to_builtins
 
 from nefia.admin.client import Answer
 from nefia.admin.verdict import verdict_of
+from nefia.api.certificates import CertificateSurvey
 from nefia.api.cluster import Init, ServiceRestart
 from nefia.api.conditions import Condition
 from nefia.base.errors import (
@@ -300,7 +302,22 @@ async def test_arguments_reach_the_daemon() -> None:
 async def test_a_change_of_members_can_be_forwarded(tool, more) -> None:
     admin = FakeAdmin({tool: {"changed": True}})
     await call(server_of(admin), tool, id="node-2", forward=True, **more)
-    assert [(action, params["forward"]) for action, params in admin.asked] == [(tool, True)]
+    action, params = admin.asked[-1]
+    assert (action, params["forward"]) == (tool, True)
+
+
+@pytest.mark.parametrize(("other_key", "is_refused"), [("", True), ("ca", False)])
+async def test_the_only_ca_key_is_not_removed(other_key, is_refused) -> None:
+    admin = FakeAdmin(
+        {"status": STATUS | {"ca_key_on": "node-2"}, "remove_peer": {"changed": True}}
+    )
+    keys = {"node-1": other_key, "node-2": "ca"}
+    members = [Mock(id=node, report=Mock(signs_for=key)) for node, key in keys.items()]
+    admin.answers["certificate_survey"] = Mock(members=members)
+    with patch.object(CertificateSurvey, "result_of", lambda self, answer: answer):
+        result = await call(server_of(admin), "remove_peer", id="node-2")
+    assert result.is_error == is_refused
+    assert any(action == "remove_peer" for action, _ in admin.asked) != is_refused
 
 
 async def test_init_says_whether_the_node_runs() -> None:
