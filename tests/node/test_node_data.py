@@ -207,13 +207,18 @@ async def test_a_service_does_not_go_on_with_data_that_was_given_up(pinned):
     await holds(pinned, {"plain": "n1"}, seconds=1)
 
 
-@pytest.mark.release
 async def test_a_first_accept_passes_over_no_other_nodes_files(nursery):
     site = await formed(nursery, PLAIN)
     site.machines["n1"].local[ROWS] = Directory((1, 2))
-    site.machines["n3"].local[ROWS] = Directory((1,))
     assert "n1 has other files" in await refusal(site.accept("n2", ROWS))
-    await site.accept("n1", ROWS)  # The services run there.
+
+    # The services have come from n3, and have begun again with an empty directory on n1.
+    site.machines["n3"].local[ROWS] = Directory((3, 4, 5))
+    assert site.leader == "n1"
+    assert "n3 has other files" in await refusal(site.accept("n1", ROWS))
+    site.crash("n3")
+    assert "n3 may have data" in await refusal(site.accept("n1", ROWS))
+    await site.accept("n1", ROWS, accept_loss=True)
 
 
 @pytest.mark.release

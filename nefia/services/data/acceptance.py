@@ -227,13 +227,13 @@ class Acceptance:
             raise _loss(f"{path} is not the directory that was accepted", "mount that one")
 
     async def _require_no_other_data(self, place: Place, token: str, *, is_declared: bool) -> None:
-        """A first `accept` must not pass over what the service has written on another node."""
+        """A first `accept` must not pass over what the service has written on another node.
+
+        That holds on the leader too: a switchover, as in an upgrade, may just have left the data.
+        """
         node = self._node
         if is_declared and epoch_of(node.term) > 0:
             raise _loss(f"a recovery may have lost the record of {place.path}")
-        runs_here = node.leads and not is_declared
-        if runs_here and await self._disk.has_files(place.path):
-            return
         for peer in sorted(node.configuration.ids - {node.node_id}):
             report = node.member_health.report_of(peer)
             if report and not report.may_lead:
@@ -241,12 +241,13 @@ class Acceptance:
             try:
                 seen = await node.calls.ask(peer, LOOK, Look(place, token), ASK_SECONDS)
             except NefiaError as error:
-                if runs_here:
-                    continue
                 why = f"{peer} may have data in {place.path}: {error.message}"
-                raise _loss(why, "run this on the leader, or once that node answers") from None
+                raise _loss(why, "run this once that node answers") from None
             if seen.has_other_files:
-                raise _loss(f"{peer} has other files in {place.path}", "run this where the data is")
+                raise _loss(
+                    f"{peer} has other files in {place.path}, so the service may have run there",
+                    "compare the servers' copies, and run this on the one with the right data",
+                )
 
     async def _look(self, _peer: str, look: Look) -> Seen:
         if look.place.is_shared and await self._disk.has_mark(look.place, look.token):
