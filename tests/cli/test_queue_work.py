@@ -65,7 +65,8 @@ def test_a_service_masks_all_of_its_env_and_a_shell_only_what_is_named(monkeypat
     assert Secrets(environment, ()).mask(text) == (text.decode(), ())
     assert Secrets(environment, ["DSN"]).mask(text) == ("/usr/local/bin ***", ("DSN",))
     del environment["PASSWORD_STORE_DIR"]
-    in_service = environment | {"NEFIA_SERVICE_RUN": "1"}
+    in_service = environment | {"NEFIA_SERVICE_RUN": "1", "PYTHONUNBUFFERED": "1"}
+    assert Secrets(in_service, ()).names == ["DSN"]
     assert Secrets(in_service, ()).mask(text) == ("/usr/local/bin ***", ("DSN",))
 
 

@@ -55,8 +55,8 @@ KILL_SECONDS = 5.0
 MAX_NAMED = 5
 """The most processes or variables of one kind that a result names."""
 
-_SET_BY_INTERPRETERS = ("LC_CTYPE", "PWD", "OLDPWD", "SHLVL", "_")
-"""Python and a wrapping shell add these to a service's environment."""
+_SET_BY_INTERPRETERS = ("LC_CTYPE", "PWD", "OLDPWD", "SHLVL", "_", "PYTHONUNBUFFERED")
+"""Python and a wrapping shell add these to a service's environment, or nefia does for them."""
 
 _log = logging.getLogger("nefia.worker")
 
