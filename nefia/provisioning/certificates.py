@@ -256,10 +256,7 @@ class CertificateManager:
 
     async def _renew_late(self) -> None:
         """Fall back on an earlier certificate, or get a new one through `late_renewal`."""
-        if (
-            need_of(self._situation()) is not Need.LATE_RENEWAL
-            or self._outside.clock.now() < self._next_late
-        ):
+        if self._outside.clock.now() < self._next_late:
             return
         found = await self._late.poll()
         self._next_late = self._outside.clock.now() + LATE_TICKS * TICK_SECONDS

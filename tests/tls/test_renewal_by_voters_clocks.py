@@ -1,0 +1,39 @@
+"""A node's own date starts a renewal, but the date of the voters decides."""
+
+import math
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from nefia.provisioning import certificates
+from nefia.provisioning.certificates import CertificateManager, Need
+
+
+@pytest.mark.parametrize(
+    ("renew", "need"),
+    [
+        (CertificateManager._renew_ordinarily, Need.RENEWAL),
+        (CertificateManager._renew_late, Need.LATE_RENEWAL),
+    ],
+)
+async def test_nothing_is_renewed_if_the_voters_clocks_say_otherwise(monkeypatch, renew, need):
+    class Renews(Exception):
+        pass
+
+    class Situation:
+        @property
+        def credentials(self):
+            raise Renews
+
+    manager = SimpleNamespace(
+        _find_holder=AsyncMock(),
+        _late=SimpleNamespace(poll=AsyncMock()),
+        _situation=Situation,
+        _outside=SimpleNamespace(clock=SimpleNamespace(now=Mock(side_effect=[0, 0, 100, 100]))),
+        _next_late=-math.inf,
+    )
+    monkeypatch.setattr(certificates, "need_of", Mock(side_effect=[Need.NOTHING, need]))
+    await renew(manager)
+    with pytest.raises(Renews):
+        await renew(manager)
