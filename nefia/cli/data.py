@@ -83,6 +83,7 @@ def accept(setup: Setup, paths: Sequence[str], *, shared: bool, accept_loss: boo
         with suppress(OSError):  # A share may have no attributes.
             directories.remove_older_attributes(each.path, token)
     if not (places or left):
+        setup.has_changed = False  # The request had nothing to record.
         raise InvalidArgument(
             "no service in this node's nefia.yaml has data or shared_data",
             hint="add the key, or name the directory",
