@@ -1,0 +1,191 @@
+"""What a hub checks when its file changes, when it starts, and when a change is partly refused."""
+
+import errno
+from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+import trio
+
+from nefia.base.clock import TrioNodeClock
+from nefia.base.errors import Conflict, NefiaError, NoLeader, ServiceFailed
+from nefia.config.schema.services import CommandConfig, WireguardConfig
+from nefia.hub import feature, service
+from nefia.hub.access import events, tables
+from nefia.hub.access.kernel_check import KernelCheck
+from nefia.hub.actions import peer_import, together
+from nefia.hub.dns import dnsmasq
+from nefia.hub.dns import service as dns_service
+from nefia.hub.peers.admission import PeerRegistry
+from nefia.hub.peers.replicated_state import registry_of
+from nefia.hub.people import claim_mapping
+from nefia.hub.tunnel_changes import TunnelChanges
+from nefia.state.commands import AddTunnelPeer, AddTunnelPeerV4
+from nefia.state.records import Denial, TimeOutcome, TunnelAccess
+from tests.state.dying import at_level
+from tests.state.peers import key
+
+INTERFACE = "[Interface]\nAddress = 10.77.0.1/24\n"
+LAPTOP = f"[Peer]\nPublicKey = {key('laptop')}\nAllowedIPs = 10.77.0.2/32\n"
+WG0 = WireguardConfig(name="wg0", config=Path("wg0.conf"))
+
+
+def replica_of(driver, **addresses):
+    members = [SimpleNamespace(id=name, address=it) for name, it in addresses.items()]
+    log = SimpleNamespace(configuration=SimpleNamespace(members=members))
+    return SimpleNamespace(applier=driver, raft=SimpleNamespace(log=log))
+
+
+def test_the_registry_knows_the_members_that_have_an_address():
+    registry = registry_of(replica_of(at_level(), n1="10.0.0.1:9700", n2="n2.example:9700"))
+    assert registry.members == {"10.0.0.1/32": "n1"}
+
+
+async def test_an_edit_is_compared_with_the_file_that_was_loaded(tmp_path):
+    driver = at_level()
+    driver.do(AddTunnelPeer("wg0", "laptop", key("laptop"), ("10.77.0.2/32",)))
+    path = tmp_path / "wg0.conf"
+    path.write_text(INTERFACE + LAPTOP)
+    services = [WireguardConfig(name="wg0", config=path), CommandConfig(name="a", run=("a",))]
+    changes = TunnelChanges(replica_of(driver))
+    await changes.check((), services, {"wg0": INTERFACE.encode()})
+    await changes.note_loaded(services)
+
+    await changes.check(services, services, {})
+    with pytest.raises(Conflict, match="takes nothing from laptop"):
+        await changes.check(services, services, {"wg0": INTERFACE.encode()})
+    path.write_text(INTERFACE)
+    with pytest.raises(Conflict, match="takes nothing from laptop"):
+        await changes.check(services, services, {})
+    path.write_text("a typo")
+    await changes.check(services, services, {})
+
+    driver.machine.tunnels.access.table.store(TunnelAccess("old"))
+    with pytest.raises(Conflict, match="would reach everything"):
+        await changes.check((), services, {})
+
+
+@pytest.mark.parametrize("has_guard", [True, False])
+def test_only_a_node_with_a_guard_checks_its_kernel_and_follows_the_claims(has_guard):
+    site = Mock(has_guard=has_guard, clock=Mock(now=lambda: 0))
+    hub = feature.HubServices(site)
+    hub.configure([WG0])
+    started = [each.args for each in site.nursery.start_soon.call_args_list]
+    assert ((claim_mapping.follow, site.node, site.clock) in started) == has_guard
+    assert ("nftables of wg0" in [each.name for each in hub.conditions([WG0])]) == has_guard
+    site.node.change_checks.append.assert_called_once_with(hub._changes.check)
+    assert (hub._changes.note_loaded, [WG0]) in started
+
+
+@pytest.mark.parametrize(("uid", "probes"), [(0, 1), (1000, 0)])
+async def test_the_kernel_is_probed_only_by_root_and_until_it_has_passed(monkeypatch, uid, probes):
+    monkeypatch.setattr("os.geteuid", lambda: uid)
+    monkeypatch.setattr(tables, "probe", probe := Mock())
+    enforcers = SimpleNamespace(of=lambda _: SimpleNamespace(why_ports_open=""))
+    services = [CommandConfig(name="a", run=("a",)), WG0]
+    [condition] = KernelCheck(enforcers, TrioNodeClock()).conditions(services)
+    assert [await condition.ask(), await condition.ask()] == ["", ""]
+    assert probe.call_count == probes
+
+
+@pytest.mark.simulated
+async def test_the_claim_mapping_is_recorded_once_a_tunnel_is_up(monkeypatch, nursery):
+    tunnel = SimpleNamespace(is_up=False, store=SimpleNamespace(configured=tuple))
+    change = AsyncMock(side_effect=[NoLeader("not yet"), None])
+    replica = SimpleNamespace(feature_level=11, change=change)
+    node = SimpleNamespace(replica=replica, machine=at_level().machine)
+    monkeypatch.setattr(claim_mapping, "tunnels_of", lambda _: {"wg0": tunnel})
+    nursery.start_soon(claim_mapping.follow, node, TrioNodeClock())
+    await trio.sleep(2.5 * claim_mapping.POLL_SECONDS)
+    assert change.await_count == 0
+    tunnel.is_up = True
+    await trio.sleep(2 * claim_mapping.POLL_SECONDS)
+    assert change.await_count == 2
+
+
+@pytest.mark.parametrize(("owner", "starts"), [("wg1", True), ("renamed", False)])
+async def test_a_new_tunnel_starts_open_only_beside_rules_that_have_their_tunnel(
+    monkeypatch, owner, starts
+):
+    monkeypatch.setattr(service, "last_sightings", lambda _: {})
+    configured = [WG0, WireguardConfig(name="wg1", config=Path("wg1.conf"))]
+    store = Mock(registry=lambda: Mock(access={owner: None}), configured=lambda: configured)
+    tunnel = SimpleNamespace(config=WG0, store=store, _enforcer=AsyncMock())
+    if starts:
+        await service.Tunnel._restrict(tunnel)
+        tunnel._enforcer.apply.assert_awaited_once_with(None)
+    else:
+        with pytest.raises(ServiceFailed, match="belong to the name renamed"):
+            await service.Tunnel._restrict(tunnel)
+
+
+def test_openings_beyond_the_last_event_are_marked(monkeypatch):
+    monkeypatch.setattr(events, "_clauses", lambda labels, _: labels)
+    monkeypatch.setattr(events, "MAX_OPENINGS_BYTES", 1)
+    monkeypatch.setattr(events, "MAX_OPENING_EVENTS", 2)
+    two, three = ([(list(labels), None)] for labels in ("ab", "abc"))
+    first = events.AccessOpened("wg0", "a")
+    assert events.opened_by_groups("wg0", two) == [first, events.AccessOpened("wg0", "b")]
+    last = events.AccessOpened("wg0", "b; and more")
+    assert events.opened_by_groups("wg0", three) == [first, last]
+
+
+def test_an_import_leaves_out_a_peer_that_collides_with_an_earlier_one():
+    first, second = (AddTunnelPeerV4("wg0", it, key(it), ("10.77.0.2/32",)) for it in "ab")
+    directory = SimpleNamespace(registry=PeerRegistry({}, 0, None, {}))
+    _, accepted, refusals = peer_import._try([first, second], directory)
+    assert accepted == [first]
+    assert "10.77.0.2/32" in refusals[key("b")]
+
+
+class TestBesideAnOlderMember:
+    @pytest.fixture
+    def hubs(self):
+        hubs = Mock(record=AsyncMock())
+        hubs.context.commit = AsyncMock(return_value=TimeOutcome())
+        return hubs
+
+    @pytest.mark.parametrize(
+        ("events", "is_repeat", "told"),
+        [(["changed"], False, ["opened", "changed"]), ([], False, []), (["changed"], True, [])],
+    )
+    async def test_a_change_is_told_once(self, hubs, events, is_repeat, told):
+        hubs.node.machine.remembers.return_value = is_repeat
+        plan = SimpleNamespace(events=events, openings=["opened"], steps=["step"])
+        await together.Attempt(hubs, "id")._commit_step_by_step(plan)
+        hubs.context.commit.assert_awaited_once_with("step", "id")
+        assert [each.args[0] for each in hubs.record.await_args_list] == told
+
+    @pytest.mark.parametrize("refusal", [Conflict("it is taken"), Denial("signed_out")])
+    async def test_a_refused_part_ends_the_change(self, hubs, refusal):
+        hubs.node.replica.change_all = AsyncMock(return_value=[TimeOutcome(), refusal])
+        with pytest.raises(NefiaError):
+            await together._commit_gains_first(hubs, ["a", "b", "c"], ["changed"], "id")
+        hubs.context.commit.assert_not_awaited()
+        hubs.record.assert_not_awaited()
+
+
+async def test_the_files_of_dnsmasq_are_for_its_installed_version(monkeypatch):
+    written = {}
+    monkeypatch.setattr(dnsmasq, "remove", id)
+    monkeypatch.setattr(dnsmasq, "write", lambda _, files: written.update(files))
+    monkeypatch.setattr(dnsmasq, "options_file", lambda version: f"options of {version}")
+    monkeypatch.setattr(dnsmasq, "order_option", lambda _: "")
+    monkeypatch.setattr(dnsmasq, "hosts_file", Mock())
+    monkeypatch.setattr(dnsmasq, "servers_file", lambda *given: f"servers of {given[-1]}")
+    for name in ("PeerDirectory", "Names", "published_names"):
+        monkeypatch.setattr(dns_service, name, Mock())
+    monkeypatch.setattr(dns_service.DnsService, "_in_order", Mock())
+    monkeypatch.setattr(dns_service.port, "why_taken", lambda _: "the port is taken")
+    tunnel = Mock(config=WG0, in_force=(Mock(addresses=()), Mock()))
+    dns = dns_service.DnsService(tunnel, Mock(), Mock(), Mock(), Mock(), Mock(), TrioNodeClock())
+
+    missing = OSError(errno.ENOENT, "No such file or directory")
+    monkeypatch.setattr(dnsmasq, "installed_version", Mock(side_effect=[missing, (2, 80)]))
+    with pytest.raises(ServiceFailed, match="dnsmasq does not run"):
+        await dns.start(None)
+    with pytest.raises(ServiceFailed, match="the port is taken"):
+        await dns.start(None)
+    assert written[dnsmasq.OPTIONS] == "options of (2, 80)"
+    assert written[dnsmasq.SERVERS] == "servers of (2, 80)"
