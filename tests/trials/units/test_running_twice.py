@@ -95,7 +95,9 @@ def test_a_command_that_is_an_enabled_unit_on_another_server_is_refused(site):
     configure(site).type(PUSH)
 
 
-def test_helpers_have_to_be_services_too(site):
+@pytest.fixture(scope="module")
+def refusal(site) -> str:
+    """Deploy a unit with its helpers. Return what the first push, without them, has said."""
     files = {
         f"{UNITS}/app.service": "[Unit]\nWants=mailer.service cache.service network-online.target\n"
         + f"{SLEEPS}EnvironmentFile=/opt/app.env\nExecStartPre=/opt/prepare\n{AT_BOOT}",
@@ -106,12 +108,15 @@ def test_helpers_have_to_be_services_too(site):
         "opt/prepare": '#!/bin/sh\necho "systemd-run is not used"\n',
     }
     install(site, files, then="systemctl enable app indexer cache")
-    refusal = configure(site, APP).type(PUSH, fails=True)
-    assert "app.service leaves its work to indexer.service, mailer.service," in refusal
-
+    said = configure(site, APP).type(PUSH, fails=True)
     helpers = [f"{{name: {it}, kind: systemd, unit: {it}}}" for it in ("mailer", "indexer")]
     configure(site, *helpers, APP).type(PUSH)
     at_leisure(lambda: runs_on(site, "app"), "it runs")
+    return said
+
+
+def test_helpers_have_to_be_services_too(site, refusal):
+    assert "app.service leaves its work to indexer.service, mailer.service," in refusal
     [old] = runs_on(site, "app")
     old.type(SWITCHOVER)
     at_leisure(lambda: runs_on(site, "app") not in ([], [old]), "it moves")
@@ -122,6 +127,7 @@ def test_helpers_have_to_be_services_too(site):
     "path",
     [f"{UNITS}/app.service", f"{UNITS}/app.service.d/new.conf", "opt/app.env", "opt/prepare"],
 )
+@pytest.mark.usefixtures("refusal")
 def test_an_edit_of_a_unit_on_one_server_stops_a_switchover(site, path):
     [leader] = runs_on(site, "app")
     leader.type(f"echo '# edited' >> /{path}")
@@ -132,6 +138,7 @@ def test_an_edit_of_a_unit_on_one_server_stops_a_switchover(site, path):
     standby.type(f"echo '# edited' >> /{path}")
 
 
+@pytest.mark.usefixtures("refusal")
 def test_a_unit_starts_from_its_edited_file_without_a_daemon_reload(site):
     [old] = runs_on(site, "app")
     for machine in site.machines[:2]:
@@ -142,6 +149,7 @@ def test_a_unit_starts_from_its_edited_file_without_a_daemon_reload(site):
     assert "8888" in new.type("cat /proc/$(systemctl show --value -p MainPID app)/cmdline")
 
 
+@pytest.mark.usefixtures("refusal")
 def test_the_leader_alone_takes_no_new_unit_and_keeps_its_edit(site):
     [leader] = runs_on(site, "app")
     [standby] = {*site.machines[:2]} - {leader}
