@@ -19,17 +19,18 @@ from tests.lab.machines.nspawn import NspawnMachine, nspawn
 from tests.lab.manual_hub import ManualHub
 from tests.lab.network import Network
 from tests.lab.observer import Check
-from tests.lab.procedures import MANUAL, YAML, add_peers, edit, lead_with, own_config
+from tests.lab.procedures import MANUAL, PUSH, YAML, add_peers, edit, lead_with, own_config
 from tests.lab.site import Site
 from tests.lab.watches import elections
 from tests.trials.package_steps import image_of_release, invocations, upgrade
-from tests.trials.upgrade_settings import ACCEPTED, REFUSED, REFUSED_REACTORS
+from tests.trials.upgrade_settings import ACCEPTED, REFUSED, REFUSED_REACTORS, Change, command
 from tests.waiting import at_leisure
 
 LENIENT_RELEASE = "d02d434"
 APT_GET = "apt-get install --yes -o Dpkg::Options::=--force-confold /var/tmp/nefia.deb"
 IDLE = "{name: idle, kind: command, run: [sleep, infinity]}"
 BROKEN_START = "[Service]\nExecStart=\nExecStart=sh -c 'exit 2'\n"
+RECORDS = Path("/var/lib/ledger/records")
 
 
 @pytest.fixture(scope="module")
@@ -200,3 +201,34 @@ def test_a_cluster_without_mtls_on_public_addresses(image: Path, package: Path, 
             edit(machine, "  enabled: true\n", "  enabled: true\n  tls_enabled: false\n")
         upgrade(site, package)
         site.serving()
+
+
+def test_a_command_keeps_its_local_data_by_the_pages_steps(image: Path, package: Path, timeouts):
+    """It needs a site of its own, since its data ties the services to one machine."""
+    ledger = command("ledger", "sh", "-ec", f"echo $NEFIA_TERM >> {RECORDS}; exec sleep infinity")
+    with scratch() as disks, Site(disks, nspawn(image), network=MANUAL) as site:
+        ManualHub(site).form(timeouts)
+        site.observer.waive(Check.WRONG_DOWNTIME, because="the client uses only the tunnel")
+        former, *others = site.machines
+        lead_with(site, former)
+        Change(on_each=f"mkdir {RECORDS.parent}", services=[ledger]).make(site)
+
+        def records():
+            return former.run("cat", str(RECORDS), check=False).stdout.split()
+
+        at_leisure(records, "it has written")
+        former.type("nefia service stop ledger")
+        before = records()
+
+        upgrade(site, package)
+
+        assert site.leader() in others
+        assert "has other files" in site.leader().type(
+            f"nefia data accept {RECORDS.parent}", fails=True
+        )
+        edit(former, '"name": "ledger"', f'"name": "ledger", "data": ["{RECORDS.parent}"]')
+        former.type(f"nefia data accept && {PUSH} && nefia service start ledger")
+        at_leisure(lambda: len(records()) > len(before), "it runs on its data again")
+        assert records()[: len(before)] == before
+        assert not any(each.succeeds(f"test -e {RECORDS}") for each in others)
+        assert site.healthy() is former
