@@ -129,3 +129,9 @@ def test_a_virtual_ip_needs_one_link_unless_it_is_routed():
     assert [each.node for each in placement.compared({"a": wrong, "b": right, "c": right})] == ["a"]
     assert not [*placement.compared({"a": wrong, "b": wrong})]
     assert not [*placement.compared({"a": attached("10.0.0.0/24"), "b": attached("10.1.0.0/24")})]
+
+
+def test_a_kernel_without_nftables_fails_the_check(loaded, no_nftables):
+    done = CliRunner().invoke(root, ["--config", str(loaded(ADDRESS).path), "config", "check"])
+    assert done.exit_code != 0
+    assert "weak_fencing" in done.output

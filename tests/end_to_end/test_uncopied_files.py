@@ -1,0 +1,26 @@
+"""A push compares the files that a program may read, whatever their language."""
+
+import pytest
+
+from tests.config.pushed_files import as_root, with_namespaces
+from tests.end_to_end.own_disks import machines
+
+pytestmark = [pytest.mark.end_to_end, as_root, with_namespaces]
+
+SHOP = {"serve": "exec sleep 1000\n", "lib/cart.js": "price = 1\n", "lib/tax.js": "rate = 1\n"}
+
+
+def test_an_edited_module_fails_the_push_and_installed_packages_do_not(workdir):
+    with machines(workdir, 2) as (_, (first, second)):
+        for machine in (first, second):
+            for name, text in SHOP.items():
+                machine.write(f"shop/{name}", text)
+            machine.write("shop/node_modules/native/build.js", f"// built on {machine.node_id}\n")
+        shop = {"name": "shop", "kind": "command", "run": ["/bin/sh", "serve"]}
+        first.found([shop | {"directory": f"{first.seen}/shop"}])
+        second.join(first)
+        first.ok("config", "push", "--yes")
+
+        first.write("shop/lib/cart.js", "price = 2\n")
+
+        assert f"{first.seen}/shop/lib/cart.js" in first.refused("config", "push", "--yes")
