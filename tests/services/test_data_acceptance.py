@@ -9,14 +9,15 @@ import pytest
 import trio
 from attrs import evolve
 
+from nefia.api.remarks.causes import FailedCheck
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import NoLeader, PeerUnreachable, Permission
 from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.config.data_places import Place, layout_of, places_by_service
 from nefia.raft.timing import first_of_next_epoch
 from nefia.services.data.acceptance import Acceptance
-from nefia.services.data.keeper import SWITCHOVER_SECONDS, DataKeeper
-from nefia.state.cluster.data import all_records, void_after_recovery
+from nefia.services.data.keeper import CHECK, SWITCHOVER_SECONDS, DataKeeper
+from nefia.state.cluster.data import USES, all_records, uses_of, void_after_recovery
 from nefia.state.cluster.placement import STOPPED
 from nefia.state.commands import Remember
 from tests.node.data_site import (
@@ -177,20 +178,13 @@ class TestTheFirstAccept:
         await site.n3.accept(ROWS)
         assert site.holders() == {ROWS: "n3"}
 
-    async def test_the_files_of_a_service_that_runs_here_are_the_newest(self, site):
+    async def test_the_leaders_own_files_need_not_be_the_newest(self, site):
         site.n1.disk.at(ROWS).content = site.n2.disk.at(ROWS).content = (1,)
-        assert "n1 has other files" in await refusal(site.n2.accept(ROWS))
-        site.load(SHOP)  # With the key, it waits for the accept and runs nowhere.
         assert "n2 has other files" in await refusal(site.n1.accept(ROWS))
-        site.load()
-        await site.n1.accept(ROWS)
-        assert site.holders() == {ROWS: "n1"}
 
-    async def test_only_where_the_service_runs_does_an_absent_node_not_count(self, site):
+    async def test_an_absent_node_may_have_some(self, site):
         site.down.add("n3")
-        assert f"n3 may have data in {ROWS}" in await refusal(site.n2.accept(ROWS))
-        await site.n1.accept(ROWS)
-        assert site.holders() == {ROWS: "n1"}
+        assert f"n3 may have data in {ROWS}" in await refusal(site.n1.accept(ROWS))
 
     async def test_a_witness_is_not_asked(self, site):
         site.down.add("n3")
@@ -234,8 +228,22 @@ async def test_a_recovery_voids_each_record(pinned):
 
 
 async def test_an_empty_directory_does_not_replace_the_accepted_one(pinned):
+    await pinned.n1.accept(ROWS)
     pinned.n1.disk.local[ROWS] = Directory()
     assert "is not the directory that was accepted" in await refusal(pinned.n1.accept(ROWS))
+
+
+async def test_another_node_tells_a_holder_without_its_data_from_one_that_is_down(pinned):
+    pinned.n1.failing = [FailedCheck(CHECK, "shop")]
+    assert f"{ROWS} on n1 is not the directory" in await pinned.n2.keeper.examine("shop")
+    pinned.down.add("n1")
+    assert "waits for n1" in await pinned.n2.keeper.examine("shop")
+
+
+async def test_a_renamed_service_takes_its_directory_along(pinned):
+    pinned.load(evolve(SHOP, name="store"))
+    assert await pinned.n1.keeper.examine("store") == ""
+    assert uses_of(pinned.lease) == {"store": {ROWS}}
 
 
 class TestACopy:
@@ -303,6 +311,17 @@ class TestAnotherDirectory:
         pinned.n1.disk.at(NEW_ROWS).content = (1, 2)
         assert await pinned.n1.accept(NEW_ROWS, services=[MOVED]) == [ROWS]
         assert f"have left {ROWS}" in await refusal(pinned.n1.accept(ROWS))
+
+    async def test_no_service_may_start_on_other_data_meanwhile(self, pinned, nursery):
+        async def start_elsewhere():
+            await trio.sleep(0.5)
+            pinned.driver.do(Remember(USES, "shop", "[]"))
+
+        pinned.stop("shop")
+        pinned.n1.disk.at(NEW_ROWS).content = (1, 2)
+        nursery.start_soon(start_elsewhere)
+        said = await refusal(pinned.n1.accept(NEW_ROWS, services=[MOVED]))
+        assert "has started on other data meanwhile" in said
 
     async def test_a_service_does_not_drop_its_key_unasked(self, pinned):
         keyless = evolve(SHOP, data=None)
