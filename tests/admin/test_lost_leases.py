@@ -115,17 +115,6 @@ def test_an_old_claim_whose_lease_is_gone_does_not_begin(daemon, worker, clock):
     assert len(worker.tasks) == 0
 
 
-def test_a_stopping_worker_does_not_wait_for_a_leader_to_confirm_it(worker, clock, monkeypatch):
-    def no_leader(*_):
-        raise NoLeader("there is none")
-
-    clock.now = 40
-    worker.is_stopping = True
-    monkeypatch.setattr(nefia.Client, "extend", no_leader)
-    assert worker.courier.begin() is None
-    assert worker.tasks.next_waiting.task.id == "1", "the lease may well hold"
-
-
 def test_a_refused_slot_is_replaced(daemon, worker):
     def refuse_once(request):
         daemon.answers["queue_exchange"] = perform
@@ -198,3 +187,14 @@ def test_a_failure_may_name_its_pause(tmp_path, retry_after, ms):
         kept_connections.close_idle()
     pause = daemon.requests[-1].params.retry_after
     assert (pause and pause.ms) == ms
+
+
+def test_a_stop_ends_the_wait_for_a_confirmation(worker, clock, monkeypatch):
+    def stop_without_a_leader(*_):
+        worker.is_stopping = True
+        raise NoLeader("there is none")
+
+    clock.now = 40
+    monkeypatch.setattr(nefia.Client, "extend", stop_without_a_leader)
+    assert worker.courier.begin() is None
+    assert worker.tasks.next_waiting.task.id == "1", "the lease may well hold"

@@ -23,11 +23,13 @@ from nefia.base.errors import (
     ServiceFailed,
 )
 from nefia.cli import alerts, config, drill, reload_order, restore, rotate_ca
-from nefia.cli.cluster import join
+from nefia.cli.cluster import join, recover
 from nefia.cli.drill import observers, runner
 from nefia.cli.framework import Setup
 from nefia.cli.tasks.periods import may_be_summer_hour
 from nefia.config.push import history, replaced_keys, rollback
+from nefia.config.push.uncopied import IMAGE
+from nefia.config.schema.services import HookConfig
 from nefia.services import machine_faults
 from nefia.services.virtual_ip import placement
 from tests.admin import statuses
@@ -298,3 +300,28 @@ class TestAChannelIsTested:
             alerts._test_other_servers(setup, self.CHANNEL)
         assert failure.value.message.startswith("the channel chat was added, but the test has")
         assert setup.call.call_args.args[0].only_others
+
+
+def test_a_push_watches_the_services_that_it_has_brought(monkeypatch):
+    services = [SimpleNamespace(name=it, fails_late=it == "shop") for it in ("ip", "shop")]
+    monkeypatch.setattr(config.config_history, "load_leniently", lambda _: Mock(services=services))
+    stub(monkeypatch, config, "_watch_services")
+    config.SignedPush.commit(Mock(), 4, "")
+    assert config._watch_services.call_args.args[1] == ["shop"]
+
+
+def test_an_unequal_image_is_named_before_the_files_that_it_is_built_from():
+    with pytest.raises(Conflict, match=f"versions of {IMAGE}app, and") as refusal:
+        config._require_equal_files(Mock(unequal_files=["/srv/Dockerfile", f"{IMAGE}app"]))
+    assert "docker save" in refusal.value.hint
+
+
+@pytest.mark.parametrize("data", [("/var/lib/shop",), None])
+def test_a_recovery_says_that_data_must_be_accepted_again(monkeypatch, capsys, data):
+    stub(monkeypatch, recover, "_show_plan", "_described", "show_data")
+    monkeypatch.setattr("trio.run", MagicMock())
+    monkeypatch.setattr("nefia.storage.recovery.execute.RecoveryRequest", Mock())
+    monkeypatch.setattr("nefia.daemon.known_addresses.read_addresses", Mock())
+    loaded = Mock(services=[HookConfig(name="shop", data=data)])
+    recover._recover(Mock(load_cluster=lambda: loaded), plan_only=False, request={})
+    assert ("nefia data accept" in capsys.readouterr().out) == bool(data)

@@ -9,7 +9,7 @@ import pytest
 from attrs import evolve
 
 from nefia.base.errors import InvalidConfiguration
-from nefia.config.compose import checks, command, engine, health, lacks, pushed
+from nefia.config.compose import builds, checks, command, engine, health, lacks, pushed
 from nefia.config.compose.command import ProjectInvalid
 from nefia.config.compose.engine import DockerFailed
 from nefia.config.compose.named_files import with_named_files
@@ -145,3 +145,10 @@ def test_a_check_compares_the_pushed_projects_with_the_present(tmp_path, monkeyp
     bundle = SimpleNamespace(origin=SimpleNamespace(rollback_of=rollback_of))
     writer._check_projects(config, bundle, plan, changes=())
     assert checked == [(["store"], ["shop"], bool(rollback_of))]
+
+
+def test_the_command_that_builds_an_image_shows_no_variable(compose):
+    project = Project("shop", (SHOP.file,), {}, {})
+    remedy = builds.how_to_build(compose.service, project, "web")
+    plain = builds.how_to_build(SHOP, project, "web")
+    assert remedy == f"export the variables of the service's env, and {plain}"

@@ -73,3 +73,14 @@ def test_single_files_and_services_count_only_on_the_leader(is_leader):
     coming = plan(single={SCRIPT: b"second", "/new.sh": b"b"}, services=[web | {"user": "www"}])
     found = local_changes.overwritten(base, present, coming, is_leader=is_leader)
     assert [*found] == [SCRIPT, "the service mail"] * is_leader
+
+
+def test_a_path_that_leaves_the_files_of_a_remaining_service_stays_behind(tmp_path):
+    running = [
+        SimpleNamespace(name="web", files=[str(tmp_path), str(tmp_path / "missing")]),
+        SimpleNamespace(name="removed", files=["/usr"]),
+    ]
+    coming = plan(services=[{"name": "web"}])
+    assert [*local_changes.left_behind(running, coming)] == [str(tmp_path)]
+    coming.file_sets[0].paths = (str(tmp_path.parent),)
+    assert [*local_changes.left_behind(running, coming)] == []

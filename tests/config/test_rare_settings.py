@@ -15,7 +15,7 @@ from attrs import evolve
 
 from nefia.base.errors import InvalidConfiguration, Permission
 from nefia.config import carried_over, privacy, units
-from nefia.config.files import reading, view
+from nefia.config.files import reading, stamps, view
 from nefia.config.files.data import DataFinder, DataRules
 from nefia.config.files.sets import Entry
 from nefia.config.loader import load_unchecked
@@ -221,3 +221,16 @@ def test_the_comparison_of_uncopied_files_is_bounded(tmp_path, monkeypatch):
     monkeypatch.setattr(uncopied._Places, "should_be_equal", lambda *_: True)
     below = uncopied._Places(left_out=()).files_below(str(tmp_path))
     assert [*map(os.path.basename, below)] == ["top.py", "first.py"]
+
+
+def test_a_file_that_is_larger_than_it_says_is_read_whole():
+    [entry] = reading.Reader().tree("/proc/version", Path("/proc/version")).values()
+    assert entry.content == Path("/proc/version").read_bytes()
+
+
+def test_nothing_is_remembered_of_a_tree_that_cannot_be_read(tmp_path, monkeypatch):
+    def refuse(_):
+        raise PermissionError
+
+    monkeypatch.setattr(stamps, "_statuses", refuse)
+    assert stamps._stamp_of([str(tmp_path)]) is None

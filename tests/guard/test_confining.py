@@ -6,13 +6,16 @@ tests/services/test_confinement.py has a real guard and the real Landlock.
 import errno
 import os
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from nefia.base import accounts, command_runner, procfs
 from nefia.config.schema.service_base import Declared
 from nefia.guard import sandbox
+from nefia.guard.commands import IN_BACKGROUND
 from nefia.guard.kinds.virtual_ip.service import plain_lifetime
+from nefia.guard.loop import GuardLoop
 from nefia.linux import landlock
 
 
@@ -108,3 +111,22 @@ def test_a_process_that_is_gone_has_no_pending_signals():
 def test_an_address_outlives_its_lease_by_a_second_even_just_before_a_renewal():
     assert plain_lifetime(lease=2.5, period=0.5) == 4
     assert plain_lifetime(lease=2.5, period=0.6) == 5
+
+
+@pytest.mark.parametrize("has_new_process", [True, False])
+def test_a_command_that_has_left_a_process_behind_has_gone_to_the_background(has_new_process):
+    guard = Mock()
+    guard._children.has_new_process.return_value = has_new_process
+    GuardLoop._ended(guard, Mock(mask=Mock(output=lambda _: "")), code=0)
+    detail = guard._machine.done.call_args.kwargs["detail"]
+    assert detail.endswith(IN_BACKGROUND) == has_new_process
+
+
+def test_work_that_needs_a_kernel_lock_is_queued_once_and_awaited_by_the_last_fence(monkeypatch):
+    monkeypatch.setattr("nefia.guard.loop.lock_threads", threads := Mock())
+    plan = Mock()
+    guard = Mock(_machine=Mock(plans=[plan, Mock(lock=None)]))
+    GuardLoop._renew(guard, plan, lease_end=1.0, extension=0.0)
+    threads.submit_once.assert_called_once_with(plan.lock, plan.maintain)
+    GuardLoop._fence_all(guard)
+    threads.wait_for.assert_called_once_with(plan.lock)

@@ -2,6 +2,7 @@
 
 from functools import partial
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -11,8 +12,13 @@ from nefia.api.remarks.node import VirtualIpOnOtherLink
 from nefia.api.remarks.public_addresses import PublicMembers, PublicName
 from nefia.api.remarks.tasks import DeadTasksDropped
 from nefia.base.clock import TrioNodeClock
-from nefia.base.errors import CannotServe
+from nefia.base.errors import CannotServe, PeerUnreachable
+from nefia.config.push.uncopied import IMAGE
+from nefia.config.schema.top_level import PeerConfig
+from nefia.net.dialer import PeerRefused
 from nefia.node.cluster import followers
+from nefia.node.cluster.discovery import PeerProber
+from nefia.node.conditions import recorder
 from nefia.node.conditions.sources import Conditions
 from nefia.node.monitors.config_drift import REREAD_SECONDS, DriftMonitor
 from nefia.node.monitors.dead_tasks import DeadTasks
@@ -145,3 +151,41 @@ async def test_scripts_are_read_again_for_a_comparison(nursery, reading, waited)
     await trio.sleep(1)
     await monitor.other_scripts_on([])
     assert trio.current_time() - began == pytest.approx(1 + waited)
+
+
+@pytest.mark.parametrize(
+    ("former", "error", "is_refused"),
+    [
+        ({"n2"}, PeerUnreachable, True),
+        ({"n2"}, PeerRefused, False),
+        (set(), PeerUnreachable, False),
+    ],
+)
+async def test_no_new_cluster_is_made_while_a_former_member_may_run(former, error, is_refused):
+    async def look(*_):
+        raise error("it does not answer")
+
+    peers = (PeerConfig(id="n2", address="n2:9700"),)
+    prober = PeerProber(peers, lambda: SimpleNamespace(node_id="n1"), look, frozenset(former))
+    if is_refused:
+        with pytest.raises(PeerUnreachable, match="has been in a cluster with n2"):
+            await prober.require_no_cluster()
+    else:
+        await prober.require_no_cluster()
+
+
+def test_a_push_equals_only_the_services_and_the_files_that_it_copies():
+    uncopied = FileDigest("b")
+    uncopied.is_pushed = False
+    digests = {"/copied": FileDigest("a"), "/uncopied": uncopied}
+    monitor = DriftMonitor(CLOCK, digests, "", b"key")
+    keys = [*digests, "services[0].run", "cluster.raft.leader_lease", f"{IMAGE}app"]
+    assert [*filter(monitor._is_pushed, keys)] == ["/copied", "services[0].run"]
+
+
+async def test_too_many_conditions_wait_until_others_end():
+    full = SimpleNamespace(_open=SimpleNamespace(by_key=range(recorder.MAX_OPEN)))
+    present = SimpleNamespace(condition=SimpleNamespace(code="tasks_dead"))
+    full._record = AsyncMock()
+    await recorder.ConditionRecorder._begin(full, present)
+    full._record.assert_not_awaited()

@@ -210,3 +210,19 @@ def test_a_container_is_stopped_before_it_is_removed_and_keeps_its_volumes(monke
         ("DELETE", "/containers/db"),
         ("POST", "/containers/mail/rename?name=old-mail"),
     ]
+
+
+async def test_a_unit_is_outdated_from_a_failed_reload_until_one_works(guard, monkeypatch):
+    def codes():
+        return [each.code for each in service.status().remarks]
+
+    service = UnitService(UNIT, guard)
+    service._file_digests = AsyncMock(return_value={"/srv/app.conf": b"new"})
+    service._intended = service._files = {"/srv/app.conf": b"old"}
+    monkeypatch.setattr(systemd_units, "reload", AsyncMock(side_effect=[ServiceFailed(""), None]))
+    with pytest.raises(ServiceFailed):
+        await service.reload()
+    assert codes() == ["unit_not_reloaded"]
+    await service.reload()
+    assert codes() == []
+    assert await service.refresh(), "it needs no further reload"

@@ -2,6 +2,7 @@
 
 import pytest
 
+from nefia.api.remarks.unfenced import UnitLeavesFence
 from nefia.base.errors import ServiceFailed
 from nefia.config.schema.top_level import RaftConfig
 from nefia.services import fencing_status, systemd_units
@@ -65,3 +66,10 @@ def test_a_record_of_promotions_that_is_newer_or_corrupt_is_not_used(tmp_path, v
     path.write_bytes(promotion_file._first_line(b"[]", version) + b"\n" + body)
     with pytest.raises(promotion_file.Unusable, match=said):
         promotion_file.read(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("key", "cure"), [("ExecStart", "a Quadlet"), ("OnFailure", "Type=oneshot")]
+)
+def test_the_cure_for_work_outside_the_fence_depends_on_its_key(key, cure):
+    assert cure in UnitLeavesFence(UNIT, key, "another unit").advised()

@@ -6,7 +6,7 @@ from nefia.base.errors import InvalidArgument
 from nefia.state import commands as c
 from nefia.state.limits import MIN_STATE_LIMIT_BYTES
 from nefia.state.queue import dead, tasks
-from nefia.state.records import AccessPolicy, KvOutcome, Request, Slot, TimeOutcome
+from nefia.state.records import AccessPolicy, KvOutcome, PolicyBase, Request, Slot, TimeOutcome
 from nefia.state.tunnels import access
 from tests.state.dying import at_level, run
 from tests.state.state_driver import DAY_MS
@@ -70,3 +70,9 @@ def test_only_so_many_tunnels_remember_their_policy_file(monkeypatch):
     apply("vpn", "third")
     bases = driver.machine.tunnels.access.bases.records
     assert {service: each.file_id for service, each in bases.items()} == {"vpn": "third"}
+
+
+def test_the_policy_before_a_closing_is_checked_like_any_other():
+    PolicyBase("vpn", AccessPolicy(), before_closing=AccessPolicy()).check()
+    with pytest.raises(InvalidArgument):
+        PolicyBase("vpn", AccessPolicy(), before_closing=AccessPolicy("no such default")).check()

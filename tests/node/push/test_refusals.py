@@ -130,3 +130,9 @@ async def test_a_member_that_was_never_met_is_not_asked_for_its_versions():
     node = SimpleNamespace(calls=SimpleNamespace(knows=lambda *_: False))
     with pytest.raises(PeerUnreachable):
         await Collector._kept_by(SimpleNamespace(_node=lambda: node), "n2")
+
+
+def test_a_path_that_is_deleted_here_must_not_stay_on_another_server(tmp_path):
+    sender._require_deleted_everywhere({"n2": [f"{messages.LEFT}{tmp_path}"]})
+    with pytest.raises(Conflict, match=f"on n2: rm -r '{tmp_path}/old code'"):
+        sender._require_deleted_everywhere({"n2": [f"{messages.LEFT}{tmp_path}/old code"]})
