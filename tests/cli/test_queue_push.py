@@ -102,7 +102,7 @@ def test_a_timeout_says_that_the_task_stays(tmp_path):
 
 
 def test_each_host_gets_a_task_and_its_own_lines(tmp_path):
-    pushed = {"tasks": [{"id": "1"}, {"id": "2"}], "changed": True}
+    pushed = {"tasks": [TASK | {"id": "1"}, TASK | {"id": "2"}], "changed": True}
     get = in_turn(
         {"task": TASK | {"id": "1"}},
         ended(id="2", host="b", result=ran(0, "x\ny\n")),
