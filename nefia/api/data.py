@@ -56,3 +56,5 @@ class DataAccept(Local[Accepted]):
     """Record them although they may lack data that the service has written."""
     services: Annotated[dict[str, list[str]], Meta(max_length=MAX_DIRECTORIES)] = {}  # noqa: RUF012
     """The directories of each service in this node's nefia.yaml, which need not be loaded yet."""
+    local: Annotated[dict[str, list[str]], Meta(max_length=MAX_DIRECTORIES)] = {}  # noqa: RUF012
+    """The `accept_local_data` of those services."""

@@ -56,12 +56,13 @@ def accept(setup: Setup, paths: Sequence[str], *, shared: bool, accept_loss: boo
     data is on another node, stop its services and copy it first. Both copies are then compared.
     The same goes for a service that is to use another directory than before.
     """
-    from nefia.config.data_places import layout_of, places_by_service
+    from nefia.config.data_places import layout_of, local_data_of, places_by_service
     from nefia.services.data import directories
 
     node_id = setup.call(GetStatus()).node_id
     known = {each.path: each for each in setup.call(DataList()).directories}
-    declared = places_by_service(setup.load().services, creates=True)
+    services = setup.load().services
+    declared = places_by_service(services, creates=True)
     places = _chosen([each for its in declared.values() for each in its], paths, shared=shared)
     new = [each for each in places if not _is_accepted(each, known.get(each.path), node_id)]
     for each in [] if paths else new:
@@ -72,7 +73,8 @@ def accept(setup: Setup, paths: Sequence[str], *, shared: bool, accept_loss: boo
             _mark(each, token)
         marked = [MarkedDirectory(each.path, each.is_shared) for each in new]
         # An --accept-loss for one directory must not also give up another.
-        request = DataAccept(marked, token, accept_loss, {} if paths else layout_of(declared))
+        layout = {} if paths else layout_of(declared)
+        request = DataAccept(marked, token, accept_loss, layout, local_data_of(services))
         left = setup.call(request, timeout=ACCEPT_SECONDS).left
     except NefiaError as error:
         for each in new if error.changed is False else ():

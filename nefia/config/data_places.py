@@ -46,5 +46,11 @@ def places_by_service(
     return {it.name: places_of([it], creates=creates) for it in services if may_have_places(it)}
 
 
+def local_data_of(services: Iterable[ServiceConfig]) -> dict[str, list[str]]:
+    """Return the `accept_local_data` of each service that has any."""
+    found = {each.name: [*each.declared.accept_local_data] for each in services}
+    return {name: paths for name, paths in found.items() if paths}
+
+
 def layout_of(places: Mapping[str, Iterable[Place]]) -> dict[str, list[str]]:
     return {name: [each.path for each in its] for name, its in places.items()}

@@ -154,15 +154,15 @@ DATA_MUTANTS = (
     _mutant(
         "a push needs no record",
         "nefia/provisioning/push/sender.py",
-        "        require_accepted(self._node(), drafted.places)\n",
+        "        require_accepted(self._node(), drafted.places, drafted.local)\n",
         "",
         "tests/node/push/test_data.py",
     ),
     _mutant(
         "a push or a rollback may drop the key",
         "nefia/provisioning/push/requirements.py",
-        "layout_of(places)).items():",
-        "{}).items():",
+        "layout_of(places), local).items():",
+        "{}, {}).items():",
         "tests/node/push/test_data.py",
     ),
     _mutant(

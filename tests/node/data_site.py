@@ -16,7 +16,7 @@ from attrs import define, evolve, field
 
 from nefia.admin.actions.data import DataActions
 from nefia.base.errors import NefiaError
-from nefia.config.data_places import layout_of, places_by_service, places_of
+from nefia.config.data_places import layout_of, local_data_of, places_by_service, places_of
 from nefia.config.schema.services import HookConfig
 from nefia.node.cluster.from_backup import restore_cluster
 from nefia.raft.configuration import RECOVERED, Note
@@ -195,7 +195,9 @@ class DataSite(Cluster):
             self.with_loss[kind_at(path)].add(self.machines[name].at(path).content)
         params = {"directories": marked, "services": layout, "accept_loss": accept_loss}
         try:
-            await self.ask(name, "data_accept", token=token, **params)
+            await self.ask(
+                name, "data_accept", token=token, local=local_data_of(services), **params
+            )
         finally:
             self.may_drop_key |= accept_loss and path is None
 

@@ -316,6 +316,16 @@ async def test_a_service_may_be_renamed_or_removed_with_its_data(pinned):
     await holds(pinned, {"shop": "n1", "plain": "n1"}, seconds=1)
 
 
+async def test_no_older_service_takes_a_removed_ones_directory_as_local_data(pinned):
+    merged = evolve(PLAIN, accept_local_data=(ROWS,))
+    await reload_all(pinned, merged)
+    await holds(pinned, {}, seconds=1)
+    assert "plain may be shop" in await refusal(pinned.accept("n1", None, services=[merged]))
+    await pinned.accept("n1", None, services=[merged], accept_loss=True)
+    await trio.sleep(5)
+    await holds(pinned, {"plain": "n1"}, seconds=1)
+
+
 # Going back in time.
 
 

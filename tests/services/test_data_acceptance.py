@@ -82,7 +82,7 @@ class Node:
         if is_marked:
             self.disk.at(path).tokens.add((place.is_shared, token))
         layout = layout_of(places_by_service(services))
-        return await self.acceptance.accept([place], token, layout, accepts_loss=accepts_loss)
+        return await self.acceptance.accept([place], token, layout, {}, accepts_loss=accepts_loss)
 
     def _status(self):
         return [SimpleNamespace(name=name, state=state) for name, state in self.states.items()]

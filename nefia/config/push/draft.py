@@ -7,6 +7,7 @@ services and files into a *draft*, and refuses the push unless the draft has tha
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -18,7 +19,7 @@ from nefia.base.feature_levels import (
     SAFE_DEFAULTS_LEVEL,
 )
 from nefia.base.text import format_size
-from nefia.config.data_places import Place, places_by_service
+from nefia.config.data_places import Place, local_data_of, places_by_service
 from nefia.config.files.sets import contents_of
 from nefia.config.kinds import kind_of
 from nefia.config.loader import load, services_in_text
@@ -34,6 +35,7 @@ from nefia.config.push.store import Version
 from nefia.config.schema import compose
 from nefia.config.schema.data import DATA_KEYS
 from nefia.config.schema.grants import GRANT_KEYS
+from nefia.config.schema.services import ServiceConfig
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import MAX_SCRIPT_BYTES, files_of, named_paths
 
@@ -53,6 +55,8 @@ class Draft:
     """Its differences from the version in force, or None if this node has no copy of that."""
     places: dict[str, list[Place]]
     """The directories of each service's data, as far as they are known."""
+    local: dict[str, list[str]]
+    """Each service's `accept_local_data`."""
 
 
 def draft(
@@ -62,6 +66,7 @@ def draft(
     assert running.path is not None
     origin = Origin(source.user, node_id, source.rollback_of) if source.user else UNSET
     before = stored_plan(running, history, last)
+    services: Sequence[ServiceConfig] = ()
     places: dict[str, list[Place]] = {}
     if source.rollback_of:
         kept = for_rollback(running, history, history.bundle(history.find(source.rollback_of)))
@@ -75,7 +80,8 @@ def draft(
         is_root = os.geteuid() == 0
         config = load(running.path, state_dir=str(running.state_dir), environ={}, is_root=is_root)
         data = bundle.pack(config, source.salt, origin)
-        places = places_by_service(config.services)
+        services = config.services
+        places = places_by_service(services)
         if before and not source.force:
             _require_still_copied(config, before)
             _require_built(config, before, Bundle.decode(data))
@@ -87,9 +93,12 @@ def draft(
         )
     plan = PushPlan.of(running, Bundle.decode(data))
     if source.rollback_of:
-        places = _places_after_rollback(running, plan)
+        with suppress(NefiaError):  # The start of each service checks its data in any case.
+            services = _services_after_rollback(running, plan)
+            places = places_by_service(services)
     changes = describe(before, plan) if before else None
-    return Draft(data, bool(plan.file_sets), _levels(plan), changes, places)
+    local = local_data_of(services)
+    return Draft(data, bool(plan.file_sets), _levels(plan), changes, places, local)
 
 
 def _levels(plan: PushPlan) -> dict[str, int]:
@@ -99,14 +108,11 @@ def _levels(plan: PushPlan) -> dict[str, int]:
     return {key: level for key, level in KEY_LEVELS.items() if any(key == it for _, it in used)}
 
 
-def _places_after_rollback(running: Config, plan: PushPlan) -> dict[str, list[Place]]:
+def _services_after_rollback(running: Config, plan: PushPlan) -> Sequence[ServiceConfig]:
     """Return nothing unless the keys change, since a project's volumes depend on its files too."""
-    with suppress(NefiaError):  # The start of each service checks them in any case.
-        services = services_in_text(running, plan.text)
-        before = {each.name: each.declared for each in running.services}
-        if {each.name: each.declared for each in services} != before:
-            return places_by_service(services)
-    return {}
+    services = services_in_text(running, plan.text)
+    before = {each.name: each.declared for each in running.services}
+    return services if {each.name: each.declared for each in services} != before else ()
 
 
 def not_portable(config: Config) -> list[Path]:

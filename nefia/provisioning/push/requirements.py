@@ -35,7 +35,7 @@ from nefia.services import machine_faults
 from nefia.services.systemd_units import why_cannot_run
 from nefia.services.virtual_ip import placement
 from nefia.services.virtual_ip.interfaces import missing_interfaces
-from nefia.state.cluster.data import left_behind, record_of
+from nefia.state.cluster.data import Layout, left_behind, record_of
 
 
 def new_obstacles(
@@ -120,9 +120,9 @@ def require_one_link(config: Config, node: Node, answers: Mapping[str, bytes]) -
     machine_faults.refuse(config, (it for it in placement.compared(by_node) if it not in known))
 
 
-def require_accepted(node: Node, places: Mapping[str, Sequence[Place]]) -> None:
+def require_accepted(node: Node, places: Mapping[str, Sequence[Place]], local: Layout) -> None:
     """Raise Conflict if a service would have to wait for `nefia data accept`."""
-    for name, left in left_behind(node.machine.service_lease, layout_of(places)).items():
+    for name, left in left_behind(node.machine.service_lease, layout_of(places), local).items():
         fault = DataLeft(name, *min(left.items()))
         hint = f"{fault.advised()}. To undo only its code, edit its files and push them"
         raise Conflict(fault.fact(), hint=hint)

@@ -182,7 +182,7 @@ class Sender:
                 raise NewerFormat(
                     f"a member runs a version of nefia that does not know {what}", hint=UPGRADE_HINT
                 )
-        require_accepted(self._node(), drafted.places)
+        require_accepted(self._node(), drafted.places, drafted.local)
         return drafted
 
     @performs(ConfigPush)

@@ -83,6 +83,7 @@ class Record:
     accepts_loss: bool
     user: str
     layout: dict[str, list[str]]
+    local: dict[str, list[str]]
     left: dict[str, dict[str, str]]
     """What `left_behind` has returned for that layout."""
 
@@ -124,6 +125,7 @@ class Acceptance:
         places: Sequence[Place],
         token: str,
         layout: dict[str, list[str]],
+        local: dict[str, list[str]],
         *,
         accepts_loss: bool,
     ) -> list[str]:
@@ -135,7 +137,8 @@ class Acceptance:
             raise NewerFormat("a member does not know data yet", hint="upgrade all members first")
         declared = await self._keeper.declared()
         lease = node.machine.service_lease
-        left = left_behind(lease, layout)
+        local = {name: local[name] for name in layout if name in local}
+        left = left_behind(lease, layout, local)
         left_paths = {path for each in left.values() for path in each}
         if not (places or left):
             return []
@@ -157,7 +160,8 @@ class Acceptance:
             if not (accepts_loss or is_new_copy):
                 is_declared = any(place.path in each for each in loaded.values())
                 await self._require_no_loss(place, token, basis, is_declared=is_declared)
-        record = Record(tuple(places), token, basis, accepts_loss, caller_user(), layout, left)
+        user = caller_user()
+        record = Record(tuple(places), token, basis, accepts_loss, user, layout, local, left)
         if node.leads:
             await self._record(node.node_id, record)
         elif node.leader_id:
@@ -333,12 +337,13 @@ class Acceptance:
 
         def require_unchanged() -> None:
             self._require_basis(record.basis)
-            if left_behind(self._node.machine.service_lease, record.layout) != record.left:
+            lease = self._node.machine.service_lease
+            if left_behind(lease, record.layout, record.local) != record.left:
                 raise Conflict("a service has started on other data meanwhile", hint="try again")
 
         def all_commands() -> Iterator[Remember]:
             yield from commands
-            yield from noting_leave(self._node.machine.service_lease, record.layout)
+            yield from noting_leave(self._node.machine.service_lease, record.layout, record.left)
 
         await self._node.placement_requests.commit_unless(require_unchanged, all_commands())
         for place in record.places:

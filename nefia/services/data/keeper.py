@@ -24,7 +24,7 @@ from nefia.api.remarks.data import (
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NefiaError
 from nefia.config import ServiceConfig
-from nefia.config.data_places import Place, has_places, layout_of, may_have_places
+from nefia.config.data_places import Place, has_places, layout_of, local_data_of, may_have_places
 from nefia.config.kinds import kind_of
 from nefia.node.node import Node
 from nefia.node.placement.member_health import ROLE
@@ -119,7 +119,8 @@ class DataKeeper(DataSource):
         return {name: [*uses.get(name, ())] for name in self._services} | layout_of(self._places)
 
     def _left(self, name: str) -> DataLeft | None:
-        left = left_behind(self._node.machine.service_lease, self._layout()).get(name, {})
+        local = local_data_of(self._services.values())
+        left = left_behind(self._node.machine.service_lease, self._layout(), local).get(name, {})
         return DataLeft(name, *min(left.items())) if left else None
 
     async def _fault_of(self, name: str, place: Place) -> DataFault | None:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from hashlib import sha256
+from pathlib import PurePath
 from typing import TypeAlias
 
 import msgspec
@@ -78,11 +79,12 @@ def uses_of(lease: ServiceLease) -> dict[str, set[str]]:
     }
 
 
-def left_behind(lease: ServiceLease, layout: Layout) -> dict[str, dict[str, str]]:
+def left_behind(lease: ServiceLease, layout: Layout, local: Layout) -> dict[str, dict[str, str]]:
     """Return the directories that each service would leave, with the service that has used each.
 
     Suppose that `shop` is gone, that nobody declares its directory, and that `store` is new. Then
-    `store` may be `shop` under another name, so it leaves that directory too.
+    `store` may be `shop` under another name, so it leaves that directory too. So does an older
+    service whose `accept_local_data`, in `local`, has that directory: it would use any node's copy.
     """
     uses = uses_of(lease)
     declared = {path for paths in layout.values() for path in paths}
@@ -92,7 +94,16 @@ def left_behind(lease: ServiceLease, layout: Layout) -> dict[str, dict[str, str]
         if uses.get(name) != {*paths}:
             dropped = uses.get(name, set()) - {*paths}
             found[name] = orphans | dict.fromkeys(dropped, name)
+    undeclared = {path: old for old in uses for path in uses[old] - declared}
+    for name, paths in local.items():
+        for path, old in undeclared.items():
+            if any(_overlap(path, each) for each in paths):
+                found.setdefault(name, {}).setdefault(path, old)
     return {name: left for name, left in found.items() if left}
+
+
+def _overlap(one: str, other: str) -> bool:
+    return PurePath(one).is_relative_to(other) or PurePath(other).is_relative_to(one)
 
 
 def noting_start(lease: ServiceLease, layout: Layout, name: str) -> Iterator[Remember]:
@@ -108,9 +119,10 @@ def noting_start(lease: ServiceLease, layout: Layout, name: str) -> Iterator[Rem
             yield Remember(USES, old, "")
 
 
-def noting_leave(lease: ServiceLease, layout: Layout) -> Iterator[Remember]:
-    """Record that the services may leave what `left_behind` returns. Nobody returns to it."""
-    left = left_behind(lease, layout)
+def noting_leave(
+    lease: ServiceLease, layout: Layout, left: Mapping[str, Collection[str]]
+) -> Iterator[Remember]:
+    """Record that the services may leave what `left_behind` has found. Nobody returns to it."""
     uses = uses_of(lease)
     paths = {path for each in left.values() for path in each}
     yield from (_use(name, layout[name]) for name in left)

@@ -62,6 +62,24 @@ async def test_a_service_does_not_leave_the_directory_that_it_has_started_on(mac
         await machines.check("n1")
 
 
+@pytest.mark.parametrize("path", ["/var/lib/a", "/var/lib/a/uploads"])
+async def test_no_older_service_takes_a_removed_ones_directory_as_local_data(machines, path):
+    await machines.form("n1", "n2")
+    await machines.until(lambda: machines.starts)
+    node = machines.up["n1"].node
+    await node.replica.change(DataRecord("token", "n1").stored_for("/var/lib/a"))
+    layout = {each.name: [] for each in node.services.status()}
+    layout |= {"shop": ["/var/lib/a"], "jobs": []}
+    for command in noting_start(node.machine.service_lease, layout, "shop"):
+        await node.replica.change(command)
+    add_service(machines, "accept_local_data: [/var/lib/ab]", name="jobs")
+    await machines.check("n1")
+    machines.edit("n1", "first")
+    add_service(machines, f"accept_local_data: [{path}]", name="jobs")
+    with pytest.raises(Conflict, match="jobs may be shop under another name"):
+        await machines.check("n1")
+
+
 async def test_older_members_are_not_pushed_the_keys(machines):
     machines.settings = evolve(machines.settings, features=10)
     await machines.form("n1", "n2")

@@ -120,10 +120,10 @@ def test_a_share_and_a_void_record_have_no_holder():
     for path, record in records.items():
         driver.do(record.stored_for(path))
     places = {"shop": [Place(path, record.is_shared) for path, record in records.items()]}
-    requirements.require_accepted(driver, places)
+    requirements.require_accepted(driver, places, {})
     driver.do(DataRecord("token", "n2").stored_for("/void"))
     with pytest.raises(Conflict, match="one holder"):
-        requirements.require_accepted(driver, places)
+        requirements.require_accepted(driver, places, {})
 
 
 async def test_a_member_that_was_never_met_is_not_asked_for_its_versions():
