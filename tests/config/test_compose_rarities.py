@@ -20,6 +20,7 @@ from nefia.config.validation import compose as validation
 from tests.config.projects import SHOP, node
 from tests.config.projects import compose as compose
 from tests.config.projects import docker as docker
+from tests.config.pushed_files import as_root
 
 WEB = {"web": {"image": "app"}}
 
@@ -127,10 +128,12 @@ def test_only_a_project_from_before_the_upgrade_has_faults_instead_of_obstacles(
     assert not [*validation.missing_keys(compose.service)]
 
 
+@as_root
 def test_a_project_that_compose_refuses_gets_no_advice(compose, tmp_path):
     assert [*validation.advice(node(tmp_path / "etc"))] == []
 
 
+@as_root
 @pytest.mark.parametrize("rollback_of", ["", "3"])
 def test_a_check_compares_the_pushed_projects_with_the_present(tmp_path, monkeypatch, rollback_of):
     def check_projects(new, present, sets, changes, *, is_rollback):
