@@ -19,7 +19,9 @@ services:
     volumes: ["${PWD}/conf:/conf:ro"]
     secrets: [token, key]
     configs: [{source: motto, target: /motto}]
-    depends_on: {debug: {condition: service_started, required: false}}
+    depends_on:
+      debug: {condition: service_started, required: false}
+      mail: {condition: service_started}
   debug: {image: absent, profiles: [debug]}
   mail: {image: shop, command: serve, profiles: [mail]}
 secrets:
@@ -38,7 +40,7 @@ FILES = {
     "etc/shop/base.yaml": "services: {base: {image: shop, command: serve, env_file: base.env}}\n",
     "etc/shop/base.env": "REGION=north\n",
 }
-SERVE = "trap 'echo stops in order; exit' TERM; cat /run/secrets/token; sleep 1d & wait"
+SERVE = "trap 'sleep 1; echo stops in order; exit' TERM; cat /run/secrets/token; sleep 1d & wait"
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -108,6 +110,7 @@ def test_a_backup_has_the_files(site):
 
 
 def test_a_stop_is_graceful_without_the_files_and_without_a_container(site):
+    """Given no file, Compose before 2.27 stops nothing if a dependency has no container."""
     leader = settled(site, "shop")
     leader.type("mv /srv/shop /srv/away")
     leader.type("docker rm --force shop-mail-1 && nefia service stop shop")
