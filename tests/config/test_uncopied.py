@@ -61,6 +61,12 @@ def test_two_servers_judge_a_file_by_its_neighbours(app):
     assert differing(app, first, second) == ["lib/cart.js"]
 
 
+def test_two_servers_count_a_module_that_is_alone_in_its_directory(app):
+    first = CODE | {"routes/pay.js": "one", "logs/app.log": "started at 9", "pid": "1"}
+    second = CODE | {"routes/pay.js": "two", "logs/app.log": "started at 10", "pid": "2"}
+    assert differing(app, first, second) == ["routes/pay.js"]
+
+
 @pytest.mark.parametrize(
     "logs", [("a", None, None), ("a", "b", None), ("a", "b", "c"), ("a", "", ""), ("a", "a", None)]
 )

@@ -130,7 +130,7 @@ def differing(servers: Collection[Mapping[str, str]]) -> list[str]:
             return False
         if path in alike or any(each.startswith(ONLY_READ) for each in copies[path]):
             return True
-        # Two servers have no third copy to go by, so the file is judged by its neighbours.
+        # Two servers have no third copy to go by, so the file is judged by others of its sort.
         return len(servers) == 2 and _sort_of(path) in sorts
 
     def differs(path: str) -> bool:
@@ -144,8 +144,9 @@ def _has_a_pair(digests: Iterable[str]) -> bool:
     return len(set(filled)) < len(filled)
 
 
-def _sort_of(path: str) -> tuple[str, str]:
-    return os.path.dirname(path), os.path.splitext(path)[1]
+def _sort_of(path: str) -> str:
+    """Return the file's ending. Without one, it is like the other such files in its directory."""
+    return os.path.splitext(path)[1] or os.path.dirname(path)
 
 
 def _scripts(service: ServiceConfig) -> Iterator[str]:
