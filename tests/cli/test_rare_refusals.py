@@ -23,7 +23,7 @@ from nefia.base.errors import (
     ServiceFailed,
 )
 from nefia.cli import alerts, config, drill, reload_order, restore, rotate_ca
-from nefia.cli.cluster import join, recover
+from nefia.cli.cluster import join, membership, recover
 from nefia.cli.drill import observers, runner
 from nefia.cli.framework import Setup
 from nefia.cli.tasks.periods import may_be_summer_hour
@@ -325,3 +325,8 @@ def test_a_recovery_says_that_data_must_be_accepted_again(monkeypatch, capsys, d
     loaded = Mock(services=[HookConfig(name="shop", data=data)])
     recover._recover(Mock(load_cluster=lambda: loaded), plan_only=False, request={})
     assert ("nefia data accept" in capsys.readouterr().out) == bool(data)
+
+
+def test_a_survey_that_fails_leaves_the_refusal_to_the_removal(capsys):
+    membership._confirm_loss_of_ca_key(answering(NoDaemon("none runs")), Mock(), yes=False)
+    assert capsys.readouterr().err == ""

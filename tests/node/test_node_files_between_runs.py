@@ -1,5 +1,7 @@
 """A reload meets a service that does not run just then, or that cannot read its files."""
 
+from unittest.mock import AsyncMock
+
 import pytest
 import trio
 from attrs import evolve
@@ -72,29 +74,27 @@ async def test_a_service_that_cannot_read_its_files_goes_on(site, seconds, said)
     assert site.starts() == []
 
 
-async def test_a_service_that_has_restarted_during_the_comparison_has_its_files(site):
+async def test_a_unit_that_has_restarted_during_its_reload_has_its_files(site):
     async def refresh():
         site.supervisor.restart("a", "an operator asks")
         await trio.sleep(2)
         return False
 
+    site.a.would_reload = AsyncMock(return_value=True)
     site.a.refresh = refresh
     await site.reload()
-    await trio.sleep(3)
+    await trio.sleep(6)
     assert site.a.runs
     assert site.starts() == ["a"]
 
 
 async def test_a_unit_that_is_stopped_before_its_turn_is_not_reloaded(site, nodes):
-    async def would_reload():
-        return True
-
     async def refresh():
         raise AssertionError("it is reloaded")
 
     site.a.start_seconds = 3
     site.a.has_other_files = True
-    site.b.would_reload = would_reload
+    site.b.would_reload = AsyncMock(return_value=True)
     site.b.refresh = refresh
     await site.reload()
     await nodes.ask("n1", "service_stop", name="b")
@@ -106,9 +106,21 @@ async def test_a_unit_that_is_stopped_before_its_turn_is_not_reloaded(site, node
 async def test_a_companion_follows_its_service_to_the_new_files(site):
     companion = StubService(evolve(B, name="a:dns"), site.guard)
     site.supervisor.add_companion(companion, of="a", stopped=())
+    other = StubService(evolve(B, name="b:dns"), site.guard)
+    site.supervisor.add_companion(other, of="b", stopped=())
     await trio.sleep(1)
     site.a.has_other_files = True
     await site.reload()
     await trio.sleep(3)
     assert site.supervisor.find("a:dns").companion_of is site.supervisor.find("a")
+    assert site.supervisor.find("b:dns").companion_of is site.supervisor.find("b")
     assert companion.runs
+
+
+async def test_a_service_that_ends_before_its_check_passes_fails_at_once(site, monkeypatch):
+    monkeypatch.setattr(site.supervisor._health, "check", AsyncMock(return_value="no answer"))
+    site.supervisor.restart("a")
+    await trio.sleep(0.5)
+    site.a.fail()
+    await trio.sleep(0.005)
+    assert site.supervisor.find("a").error == "a has ended by itself; its check says: no answer"

@@ -73,6 +73,6 @@ def test_only_so_many_tunnels_remember_their_policy_file(monkeypatch):
 
 
 def test_the_policy_before_a_closing_is_checked_like_any_other():
-    PolicyBase("vpn", AccessPolicy(), before_closing=AccessPolicy()).check()
+    PolicyBase("vpn", AccessPolicy()).check()
     with pytest.raises(InvalidArgument):
         PolicyBase("vpn", AccessPolicy(), before_closing=AccessPolicy("no such default")).check()

@@ -2,11 +2,12 @@
 
 import math
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
-from nefia.provisioning import certificates
+from nefia.base.errors import NoLeader
+from nefia.provisioning import certificates, late_renewal
 from nefia.provisioning.certificates import CertificateManager, Need
 
 
@@ -37,3 +38,12 @@ async def test_nothing_is_renewed_if_the_voters_clocks_say_otherwise(monkeypatch
     await renew(manager)
     with pytest.raises(Renews):
         await renew(manager)
+
+
+async def test_without_a_leader_no_valid_certificate_is_replaced(monkeypatch):
+    valid = Mock(node_ids=["n1"], is_provisional=False, is_valid_at=lambda now: True)
+    monkeypatch.setattr(late_renewal, "describe", lambda _: valid)
+    renewal = MagicMock(_node_id="n1", _outside=AsyncMock())
+    renewal._is_confirmed = AsyncMock(return_value=False)
+    with pytest.raises(NoLeader):
+        await late_renewal.LateRenewal._issue(renewal, old=None, found={})

@@ -226,3 +226,11 @@ async def test_a_gateway_that_was_closed_meanwhile_turns_nothing_on(machine, mon
     gateway.versions = [4]
     await keeper.Gateways(TrioNodeClock())._restore(gateway)
     assert machine.get("ipv4/ip_forward") == "0"
+
+
+async def test_where_the_machine_forwards_only_the_tunnels_switch_is_set(machine, monkeypatch):
+    monkeypatch.setattr(keeper, "write_record", id)
+    monkeypatch.setattr(keeper, "GatewayTable", lambda _: Mock(counts=lambda: (0, 0)))
+    machine.set("ipv4/ip_forward", "1")
+    await keeper.Gateways(TrioNodeClock()).open("wg0", [4], nat=None)
+    assert (machine.get("ipv4/conf/wg0/forwarding"), machine.commits) == ("1", 0)
