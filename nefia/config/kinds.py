@@ -174,8 +174,7 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
 def checks_of(config: Config) -> list[Check]:
     """Return the checks of the kinds that are configured."""
     kinds = [*map(kind_of, config.services)]
-    checks = [check for kind in kinds for check in kind.checks]
-    checks.append(check_starts)
+    checks = [check_starts, *(check for kind in kinds for check in kind.checks)]
     if config.cluster.may_lead:
         checks += [check for kind in kinds for check in kind.host_checks]
     return list(dict.fromkeys(checks))
