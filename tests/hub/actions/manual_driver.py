@@ -395,7 +395,13 @@ class Driver:
 
     async def do_add_own(self, who, name) -> None:
         key = new_key()
-        await self._signed_in(who, "add_device", name=name, public_key=key)
+        try:
+            await self._signed_in(who, "add_device", name=name, public_key=key)
+        except NefiaError as error:
+            # These refusals come after the person's claims have been mapped again.
+            if error.details.get("reason") in ("restricted", "disabled", "limit"):
+                self.model.map_claims(who)
+            raise
         self.model.add_own_device(who, f"{name}@{who}", key)
 
     async def do_rotate_own(self, who, device) -> None:

@@ -262,6 +262,10 @@ class Model:
             self._renew(device)
 
     @may_take_default
+    def map_claims(self, who: str) -> None:
+        self.people[who].claimed_group = self.openid.group_for(self.people[who].claims)
+
+    @may_take_default
     def add_own_device(self, who: str, name: str, key: str) -> None:
         self._require_self_service(who)
         self._require_room(who, self.openid.devices)
