@@ -51,6 +51,11 @@ _OF_FIELDS = {
     ),
     "key_known": ("public_key", "This key is or was in use. Make a new one."),
     "bad_owner": ("owner", "Use one line of ordinary text."),
+    "only_a_label": (
+        "owner",
+        "An owner is only a label: it ends no key, and no limit of that person would apply. "
+        "Use Give to a person instead.",
+    ),
     "bad_group": ("group", f"Use up to 40 {_NAME_RULE}"),
     "bad_device_group": ("device_group", f"Use up to 40 {_NAME_RULE}"),
 }

@@ -53,7 +53,7 @@ async def test_a_list_drops_the_leavers_label_too_but_not_that_of_an_imported_de
     await web.office.tunnel("set", name="tablet", owner="Reception")
     rows = [
         {"device": "pc", "person": "Ivy", "end_key": True},
-        {"device": "tablet", "person": "Ivy"},
+        {"device": "tablet", "person": "Ivy", "keep_key": True},
     ]
     await web.office.ask("person_assign_many", service="wg0", assignments=rows)
     assert (await web.office.peer("pc"))["owner"] is None
@@ -91,3 +91,9 @@ async def test_a_lost_group_is_explained_wherever_it_shows(web, admin):
 
     assert not [each.url for each in (preview, *pages) if "(lost)" in each.text]
     assert not [each.url for each in pages if "when it changes hands" not in each.text]
+
+
+async def test_the_form_says_why_a_label_is_refused(web, admin):
+    page = await admin.press(await admin.open("/device?name=tablet"), "Save", owner="Ann", group="")
+    assert "an owner is only a label" in page.text.lower()
+    assert (await web.office.peer("tablet"))["owner"] is None

@@ -150,8 +150,8 @@ class PersonDetail(ReadResult, kw_only=True):
     """The upstreams of the hub's DNS that it loses with the person's devices, as sentences."""
     regroupings: Regroupings = ()
     left_open: tuple[str, ...] = ()
-    """If the person is not active, the first 1000 working peers whose `owner` is their name, but
-    which belong to nobody or to somebody of another name."""
+    """If the person is not active or has a last day, the first 1000 peers that work beyond the end
+    of their access, although their `owner`, or else their name, suggests this person."""
 
 
 class PersonPage(ReadResult):

@@ -197,8 +197,8 @@ class Handover(Struct, frozen=True, kw_only=True):
     """What a device takes along when it goes to another person, or to nobody."""
 
     former_person: str | None
-    """The name of the person whom the device leaves. Null if it belonged to nobody, or stays in
-    the same hands."""
+    """The name of the person whom the device leaves, or the owner label of a device of nobody.
+    Null if it has neither, or stays in the same hands."""
     is_former_active: bool
     """That person still has access."""
     keeps_key: bool

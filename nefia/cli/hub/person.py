@@ -139,6 +139,8 @@ def set_person(
     if answer.result.regrouped:
         note(f"This has changed the group of these devices: {', '.join(answer.result.regrouped)}.")
     require_in_effect(setup, in_effect=answer.result.in_effect)
+    if "expires" in asked:
+        _require_shut_out(setup, answer.result)
     if given["group"] is not None or "group" in unset:
         check_name_servers(setup, service="")
 
@@ -172,8 +174,8 @@ def resume(setup: Setup, who: str) -> None:
 def remove(setup: Setup, who: str) -> None:
     """Suspend a person, and revoke the keys of all their devices permanently.
 
-    The peers that they have admitted for others are listed and stay. So do those that only have
-    their name as the owner, and the command exits with 1 while one of these works.
+    The peers that they have admitted for others are listed and stay. So do those that only bear
+    their name, and the command exits with 1 while one of these works.
     """
     answer = setup.answer(api.PersonRemove(who))
     _report(answer)
@@ -186,13 +188,12 @@ def _require_shut_out(setup: Setup, leaver: api.PersonDetail) -> None:
     """A label gives a device to nobody, so nefia cannot end it. But that is no success."""
     require_in_effect(setup, in_effect=leaver.in_effect)
     if leaver.left_open:
-        name = leaver.person.name
         raise Conflict(
-            f"{name} is suspended, but these devices have the owner {name} and still work, since "
-            f"they do not belong to that person: {listed(leaver.left_open)}",
+            f"these devices may be {leaver.person.name}'s, but do not end with them, since they do "
+            f"not belong to that person: {listed(leaver.left_open)}",
             changed=True,
-            hint="end each with nefia tunnel remove DEVICE; or, if they have no copy of its file, "
-            "run nefia tunnel set DEVICE --unset owner",
+            hint="end each with nefia tunnel remove DEVICE, or give it to its real user with "
+            "nefia person assign",
         )
 
 

@@ -36,6 +36,7 @@ from nefia.hub.people.assignment_plan import (
 )
 from nefia.hub.people.listing import Roster, find_person
 from nefia.state.commands import AssignDevice
+from nefia.state.records import Person
 from nefia.state.tunnels.peers import Tunnels
 
 
@@ -100,20 +101,23 @@ class Assigning:
         self, asked: PersonAssign, directory: PeerDirectory, by: str
     ) -> tuple[Plan, _Effects]:
         peer = await self._hubs.in_thread(lambda: require_in_cluster(directory, asked.name))
-        command = await self._command_for(asked, peer, directory)
+        person = await find_person(self._hubs, asked.who) if asked.who else None
+        command = await self._command_for(asked, peer, person, directory)
         plan = await Plan.of(self._hubs, [replace(command, by=by)])
         keys = command.public_key, command.placeholder_key
         sighted = self._hubs.node.machine.tunnels.sightings.records
-        kept = handover.handover_of(command, peer, directory, sighted, self._hubs.now())
+        name = person.name if person else ""
+        kept = handover.handover_of(command, peer, name, directory, sighted, self._hubs.now())
         handover.require_decided(asked, peer.name, kept)
+        if person and not by:
+            handover.require_no_inherited_gain(peer.name, kept, person, plan.regroupings)
         return plan, _Effects(keys, bool(plan.events), plan.regroupings, kept)
 
     async def _command_for(
-        self, asked: PersonAssign, peer: KnownPeer, directory: PeerDirectory
+        self, asked: PersonAssign, peer: KnownPeer, person: Person | None, directory: PeerDirectory
     ) -> AssignDevice:
         hubs = self._hubs
         level = hubs.node.replica.feature_level
-        person = await find_person(hubs, asked.who) if asked.who else None
         if person and person.identity != peer.identity:
             record = directory.records[peer.public_key]
             roster = Roster.of(hubs)
@@ -190,6 +194,10 @@ class Assigning:
                 is_disabled = command.public_key in directory.registry.disabled
                 after = rights_after(command, plan.after, roster, is_disabled=is_disabled)
                 row.result.after = after
+                if (kept := row.result.handover) and command.identity and not by:
+                    person = plan.after.person(command.identity)
+                    device = row.result.device
+                    handover.require_no_inherited_gain(device, kept, person, plan.regroupings)
         may_reach = _reach_by_group(directory, results)
         answer = api.Assigned(results, regroupings=plan.regroupings, may_reach=may_reach)
         if request.dry_run:

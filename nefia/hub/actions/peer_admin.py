@@ -55,6 +55,7 @@ from nefia.hub.peers.peer_directory import (
     PeerDirectory,
     protected_networks,
 )
+from nefia.hub.people import labels
 from nefia.hub.service import Tunnel
 from nefia.state.commands import (
     AddTunnelPeer,
@@ -80,6 +81,7 @@ class PeerAdmin:
     def __init__(self, hubs: Hubs, commit: Commit | None = None) -> None:
         self._node = hubs.node
         self._hubs = hubs
+        self._is_operator = commit is None
         self._commit = commit or self._commit_as_operator
 
     async def _commit_as_operator(
@@ -98,6 +100,8 @@ class PeerAdmin:
             )
             if request.if_needed and (found := await self._existing(tunnel, directory, asked)):
                 return found
+            if self._is_operator:  # A device from an invitation or a sign-in has a person.
+                await self._check_owner(directory, asked)
             command = await self._addition(tunnel, directory, asked)
             await RuleAdmin(self._hubs).restrict_new_hub(directory, asked.client)
             return await self._add(tunnel, directory, asked, command, request.request_id)
@@ -111,6 +115,7 @@ class PeerAdmin:
                     directory, peer_settings.as_addition(directory, request)
                 )
             )
+            await self._check_owner(directory, asked)
             command = await self._addition(tunnel, directory, asked, renews=request.renews)
             if request.dry_run:
                 return await self._try(tunnel, directory, command)
@@ -120,6 +125,19 @@ class PeerAdmin:
                 result.peer.outdated = ()
                 result.changed = True
             return result
+
+    async def _check_owner(self, directory: PeerDirectory, asked: TunnelAdd) -> None:
+        record = directory.records.get(asked.public_key)
+        peer = directory.of_record(record) if record else None
+        if not asked.owner or (peer and peer.owner == asked.owner):
+            return
+        tunnels = self._node.machine.tunnels
+        if peer and (directory.service, peer.public_key) in tunnels.sightings.records:
+            labels.require_same_hands(peer, asked.owner)
+        if not (peer and peer.identity):
+            people = tunnels.people.records.values()
+            now = self._hubs.now()
+            await self._hubs.in_thread(lambda: labels.require_no_escape(asked, people, now))
 
     async def _addition(
         self, tunnel: Tunnel, directory: PeerDirectory, asked: TunnelAdd, *, renews: bool = False

@@ -98,7 +98,8 @@ class Planner:
         command = self._command(asked, peer, person) if changes else None
         handover = None
         if command:
-            handover = handover_of(command, peer, self.directory, self.sighted, self.roster.now)
+            now = self.roster.now
+            handover = handover_of(command, peer, person.name, self.directory, self.sighted, now)
             try:
                 require_decided(asked, peer.name, handover)
             except Conflict as error:

@@ -7,7 +7,8 @@ does the key of a device that has expired or is disabled, since its new person w
 The laptop may also change hands a day before its owner leaves. But a working device may just as
 well stay with one human, who has two entries. So the request has to say what becomes of that key.
 The same goes for any other device that has connected. Its label, its expiry and its state can all
-be edited, so none of them tells who has a copy of its file.
+be edited, so none of them tells who has a copy of its file. A label that names somebody else is
+reason enough to ask, though, since that somebody may not have used the file yet.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from collections.abc import Container
 
 from msgspec.structs import replace
 
+from nefia.api.hub.access_answers import Regroupings
 from nefia.api.hub.assignments import Assignment
 from nefia.api.hub.people import PersonAssign
 from nefia.api.hub.tunnels import Handover
@@ -24,8 +26,9 @@ from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.lost_keys import is_placeholder, new_ended_key, unknown_preshared_key
 from nefia.hub.peers.peer_directory import PeerDirectory
+from nefia.hub.people.namesakes import may_be_one
 from nefia.state.commands import AssignDevice
-from nefia.state.records import PeerProfile
+from nefia.state.records import PeerProfile, Person
 from nefia.state.tunnels import group_sources, rule
 
 
@@ -72,11 +75,15 @@ def _ending_key(command: AssignDevice, peer: KnownPeer, directory: PeerDirectory
 def handover_of(
     command: AssignDevice,
     peer: KnownPeer,
+    new_name: str,
     directory: PeerDirectory,
     sighted: Container[tuple[str, str]],
     now: int,
 ) -> Handover:
-    """`peer` and `directory` are from before the command. `sighted` has the used peers."""
+    """`peer` and `directory` are from before the command. `sighted` has the used peers.
+
+    `new_name` is the name of the person who gets the device, or "" for nobody.
+    """
     registry = directory.registry
     place = directory.service, peer.public_key
     own_group = group_sources.own_group(registry.profiles.get(place) or PeerProfile(*place))
@@ -89,9 +96,12 @@ def handover_of(
     )
     moves = peer.identity != command.identity
     is_disabled = moves and peer.public_key in registry.disabled
+    former = peer.person_name if changes_hands or is_leaver else None
+    if moves and not peer.identity and peer.owner and not may_be_one(peer.owner, new_name):
+        former = peer.owner
     return Handover(
-        former_person=peer.person_name if changes_hands or is_leaver else None,
-        is_former_active=changes_hands and not is_leaver,
+        former_person=former,
+        is_former_active=former is not None and not is_leaver,
         keeps_key=not (ends_key or is_placeholder(peer.public_key)),
         own_group=None if command.drops_group else own_group or None,
         is_device_inactive=is_inactive or is_disabled,
@@ -107,4 +117,23 @@ def require_decided(asked: PersonAssign | Assignment, device: str, handover: Han
             f"{former} may have a copy of the file of {device}, which would go on working",
             changed=False,
             hint="add --end-key, and send a new file; or --keep-key, if it stays in the same hands",
+        )
+
+
+def require_no_inherited_gain(
+    device: str, handover: Handover, person: Person, regroupings: Regroupings
+) -> None:
+    """Raise Conflict if `person` would reach a guarded address by the former user's group.
+
+    It is for commands. The portal shows such a gain, and waits for a confirmation.
+    """
+    group = handover.own_group
+    if not (handover.former_person and group) or handover.keeps_key or person.group:
+        return
+    if any(each.group == group and each.guarded for each in regroupings):
+        raise Conflict(
+            f"{device} would take its group {group} along from {handover.former_person}, and so "
+            "open a guarded address to its next user",
+            changed=False,
+            hint="add --drop-group; or first give its new person a group, with nefia person set",
         )

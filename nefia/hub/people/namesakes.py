@@ -12,6 +12,7 @@ import re
 import unicodedata
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Mapping
+from functools import lru_cache
 from string import digits
 from typing import NamedTuple
 
@@ -114,10 +115,37 @@ def _likenesses_sought(text: str) -> Iterator[Hashable]:
         yield " ".join(_personal_words(text))
 
 
-def _personal_words(text: str) -> list[str]:
+def _own_words(text: str) -> list[str]:
     address = _ADDRESS.fullmatch(text)
-    words = _words(address[1] if address else text).split()
-    return [each for each in words if not _IMPERSONAL.fullmatch(each)]
+    return _words(address[1] if address else text).split()
+
+
+def _personal_words(text: str) -> list[str]:
+    return [each for each in _own_words(text) if not _IMPERSONAL.fullmatch(each)]
+
+
+def may_be_one(label: str, other: str) -> bool:
+    """Return whether two names, addresses or device names may stand for one human.
+
+    One must have all words of the other: Fred, freds-phone and fred.lang@example.com may be Fred
+    Lang. Fred Roe may not, and neither may Visitor 1 be Visitor 2.
+    """
+    if _spelling(label) == _spelling(other):
+        return True
+    if _ADDRESS.fullmatch(label) and _ADDRESS.fullmatch(other):
+        return False
+    fewer, more = sorted((_telling_words(label), _telling_words(other)), key=len)
+    return bool(fewer) and fewer <= more
+
+
+@lru_cache(maxsize=1024)
+def _telling_words(text: str) -> frozenset[str]:
+    """Numbers and initials tell people apart, but alone they name nobody."""
+    personal = _personal_words(text)
+    if not personal:
+        return frozenset()
+    marks = [each for each in _own_words(text) if each.isdigit() or len(each) == 1]
+    return frozenset([*map(_stem, personal), *marks])
 
 
 def possible_owners(labels: Iterable[str], people: Mapping[Person, Iterable[str]]) -> list[Person]:

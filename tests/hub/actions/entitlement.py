@@ -8,6 +8,7 @@ a device must have asked for that, and announced it. Leaders crash in the middle
 
 from __future__ import annotations
 
+from contextlib import contextmanager
 from copy import deepcopy
 from itertools import count
 from math import inf
@@ -696,8 +697,21 @@ class Company:
             request = self.through_crash(
                 "person_assign", service="wg0", name=peer, who=who or "", **options
             )
-            if answer := await outcome(request, is_allowed=may):
-                self.hand_over(key, who, options, answer["peer"]["public_key"])
+            with self.unless_group_is_inherited(name, {key: options}):
+                if answer := await outcome(request, is_allowed=may):
+                    self.hand_over(key, who, options, answer["peer"]["public_key"])
+
+    @contextmanager
+    def unless_group_is_inherited(self, name: str, options: dict[str, dict[str, bool]]):
+        """Allow the refusal of a handover by which a device's own group would open payroll."""
+        try:
+            yield
+        except Conflict as error:
+            if "open a guarded address" not in error.message:
+                raise
+            assert not self.people[name].group
+            kept = [key for key, chosen in options.items() if "drop_group" not in chosen]
+            assert any(self.devices[key].group for key in kept)
 
     async def assign_many(self, name: str) -> None:
         others = [key for key, each in self.devices.items() if each.owner != name]
@@ -713,12 +727,13 @@ class Company:
             with pytest.raises(Conflict, match="would not bind"):
                 await request
             return
-        await request
-        for key in keys:
-            overlooked = self.overlooked()
-            new_key = (await self.office.peer(names[key]))["public_key"]
-            self.hand_over(key, name, options[key], new_key)
-            self.lose_default(self.overlooked() - overlooked)
+        with self.unless_group_is_inherited(name, options):
+            await request
+            for key in keys:
+                overlooked = self.overlooked()
+                new_key = (await self.office.peer(names[key]))["public_key"]
+                self.hand_over(key, name, options[key], new_key)
+                self.lose_default(self.overlooked() - overlooked)
 
     def hand_over(self, key: str, who: str | None, options: dict[str, bool], new_key: str) -> None:
         device = self.devices[key]

@@ -17,7 +17,7 @@ async def test_a_suspension_names_the_working_devices_with_the_leavers_label(off
     for name in ("own", "phone", "handed-on", "disabled"):
         await office.tunnel("add", name=name, public_key=new_key(), owner="bob")
     await office.ask("person_assign", service="wg0", name="own", who="Bob")
-    await office.ask("person_assign", service="wg0", name="handed-on", who="Ivy")
+    await office.ask("person_assign", service="wg0", name="handed-on", who="Ivy", keep_key=True)
     await office.tunnel("disable", name="disabled")
     await (await office.sign_in("bob")).add_device("namesakes")
     people = (await office.ask("person_list", search="Bob"))["people"]

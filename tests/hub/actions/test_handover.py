@@ -141,7 +141,7 @@ async def test_a_guest_is_no_former_user_if_their_working_device_goes_to_its_own
 
 
 async def test_a_retry_ends_no_second_key(office):
-    await with_laptop(office)
+    await with_laptop(office, "staff")
     first = await give(office, "Ivy", end_key=True, request_id="once")
     await office.tunnel("rotate", name="laptop", public_key=(key := new_key()))
 
@@ -174,7 +174,6 @@ ON_LAPTOP = {"service": "wg0", "name": "laptop"}
         ("staff", "", "person_set", {"who": "Ivy", "group": "finance"}),
         ("staff", "", "tunnel_set", {**ON_LAPTOP, "group": "finance"}),
         ("finance", "staff", "person_assign", {**ON_LAPTOP, "who": "Ivy", "keep_key": True}),
-        ("finance", "staff", "person_assign", {**ON_LAPTOP, "who": "Ivy", "end_key": True}),
         ("finance", "staff", "person_assign_many", MANY),
     ],
 )
