@@ -58,7 +58,12 @@ OWN_MODULES = {
         "nefia.cli.hub",
         "nefia.hub",
     ),
-    "reactor": ("nefia.cli.event", "nefia.config.validation.reactor", "nefia.services.reactor"),
+    "reactor": (
+        "nefia.cli.event",
+        "nefia.config.validation.reactor",
+        "nefia.config.validation.unfenced",
+        "nefia.services.reactor",
+    ),
 }
 """The modules that serve one kind. They may pick out its services, but no other kind's."""
 

@@ -81,6 +81,24 @@ def check_changed_commands(config: Config) -> Iterator[Finding]:
             )
 
 
+def replacing_old_commands(running: Config, pushed: Config) -> Iterator[str]:
+    """A new command may be an old one with another name and other settings, and is confined."""
+    names = {each.name for each in pushed.services}
+    gone = [it.name for it in _without_data_key(running) if it.origin is not Origin.NEW]
+    gone = [name for name in gone if name not in names]
+    known = {each.name for each in running.services}
+    for each in _without_data_key(pushed):
+        if gone and each.origin is Origin.NEW and each.name not in known:
+            yield (
+                f"{each.name} may be {gone[0]} under another name, so it must say where its data "
+                f"is; {DataNotDeclared.advice}"
+            )
+
+
+def _without_data_key(config: Config) -> list[CommandConfig]:
+    return [it for it in config.services if isinstance(it, CommandConfig) and not it.has_data_key]
+
+
 def unconfinable(services: Iterable[ServiceBase]) -> Iterator[MachineFault]:
     """Yield a fault for each command that this machine cannot confine as it must. Blocks."""
     for command in (each for each in services if isinstance(each, CommandConfig)):

@@ -7,8 +7,6 @@ from collections.abc import Iterable, Mapping
 from attrs import frozen
 
 from nefia.config.kinds import kind_of
-from nefia.config.schema.compose import ComposeConfig
-from nefia.config.schema.data import WithData
 from nefia.config.schema.services import ServiceConfig
 
 
@@ -18,10 +16,6 @@ class Place:
 
     path: str
     is_shared: bool
-
-
-def may_have_places(service: ServiceConfig) -> bool:
-    return isinstance(service, WithData | ComposeConfig)
 
 
 def has_places(service: ServiceConfig) -> bool:
@@ -43,7 +37,7 @@ def places_by_service(
     services: Iterable[ServiceConfig], *, creates: bool = False
 ) -> dict[str, list[Place]]:
     """Do as `places_of`, for each service of a kind that has those keys."""
-    return {it.name: places_of([it], creates=creates) for it in services if may_have_places(it)}
+    return {it.name: places_of([it], creates=creates) for it in services if it.may_declare_data}
 
 
 def local_data_of(services: Iterable[ServiceConfig]) -> dict[str, list[str]]:

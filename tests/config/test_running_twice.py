@@ -65,7 +65,9 @@ def test_a_command_cannot_leave_the_fence_by_systemd_run(tmp_path, argv):
 @pytest.mark.usefixtures("installed")
 def test_a_word_that_is_not_run_here_is_no_escape(tmp_path):
     service = {"name": "a", "kind": "command", "run": ["ssh", "other", "systemd-run", "true"]}
-    assert loaded(tmp_path, services=[service | {"check": ["systemd-run", "true"]}]).services
+    assert loaded(
+        tmp_path, services=[service | {"check": ["systemd-run", "--wait", "true"]}]
+    ).services
 
 
 @pytest.mark.parametrize(

@@ -124,6 +124,10 @@ class ComposeConfig(ServiceBase):
         return self.finishes_jobs
 
     @property
+    def may_declare_data(self) -> bool:
+        return True
+
+    @property
     def declared(self) -> Declared:
         return Declared(self.data or (), self.shared_data or (), self.accept_local_data)
 

@@ -63,6 +63,10 @@ class WithData(ServiceBase):
     )
 
     @property
+    def may_declare_data(self) -> bool:
+        return True
+
+    @property
     def declared(self) -> Declared:
         return Declared(self.data or (), self.shared_data or (), self.accept_local_data or ())
 

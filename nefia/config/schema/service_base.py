@@ -322,6 +322,11 @@ class ServiceBase:
         return (*self.files, *own)
 
     @property
+    def may_declare_data(self) -> bool:
+        """Whether its kind has the keys for data."""
+        return False
+
+    @property
     def declared(self) -> Declared:
         """Where it keeps data."""
         return Declared()

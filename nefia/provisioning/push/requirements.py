@@ -7,7 +7,7 @@ An example is a program that is not installed, or an interface that does not exi
 from __future__ import annotations
 
 import os
-from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -15,16 +15,14 @@ import msgspec
 from attrs import evolve
 
 from nefia.api.remarks import Fault
-from nefia.api.remarks.confinement import DataNotDeclared
 from nefia.api.remarks.data import DataLeft
 from nefia.base.errors import Conflict
 from nefia.base.text import listed
 from nefia.config import Config
+from nefia.config.confinement import replacing_old_commands
 from nefia.config.data_places import Place, layout_of
 from nefia.config.kinds import problems
 from nefia.config.push.plan import lacking
-from nefia.config.schema.service_base import Origin
-from nefia.config.schema.services import CommandConfig
 from nefia.config.service_files import files_in_keys
 from nefia.config.validation.cluster import why_restart_needed
 from nefia.config.validation.ownership import check_ownership
@@ -65,30 +63,12 @@ def new_obstacles(
     if os.geteuid() == 0:
         # Loading the plan could not see the PATH in an `env_file` that the push brings.
         found += [f"{each.keys[0]}: {each.message}" for each in check_ownership(pushed)]
-    found += _replacing_old_commands(running, pushed)
+    found += replacing_old_commands(running, pushed)
     after = [*faults, *machine_faults.of_checks(pushed)]
     found += _added(pushed, machine_faults.of_checks(running), after)
     hint = "first add the service to this node's file, with its own interface"
     interfaces = [each for each in missing_interfaces(pushed.services) if each not in known]
     return found + [f"{each}; {hint}" for each in interfaces]
-
-
-def _replacing_old_commands(running: Config, pushed: Config) -> Iterator[str]:
-    """A new command may be an old one with another name and other settings, and is confined."""
-    names = {each.name for each in pushed.services}
-    gone = [it.name for it in _without_data_key(running) if it.origin is not Origin.NEW]
-    gone = [name for name in gone if name not in names]
-    known = {each.name for each in running.services}
-    for each in _without_data_key(pushed):
-        if gone and each.origin is Origin.NEW and each.name not in known:
-            yield (
-                f"{each.name} may be {gone[0]} under another name, so it must say where its data "
-                f"is; {DataNotDeclared.advice}"
-            )
-
-
-def _without_data_key(config: Config) -> list[CommandConfig]:
-    return [it for it in config.services if isinstance(it, CommandConfig) and not it.has_data_key]
 
 
 def _added(pushed: Config, before: Container[Fault], after: Iterable[Fault]) -> list[str]:

@@ -24,7 +24,7 @@ from nefia.api.remarks.data import (
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NefiaError
 from nefia.config import ServiceConfig
-from nefia.config.data_places import Place, has_places, layout_of, local_data_of, may_have_places
+from nefia.config.data_places import Place, has_places, layout_of, local_data_of
 from nefia.config.kinds import kind_of
 from nefia.node.node import Node
 from nefia.node.placement.member_health import ROLE
@@ -56,7 +56,7 @@ class DataKeeper(DataSource):
         """Why the last start of a service was refused, for as long as that holds."""
 
     def configure(self, services: Sequence[ServiceConfig]) -> None:
-        self._services = {each.name: each for each in services if may_have_places(each)}
+        self._services = {each.name: each for each in services if each.may_declare_data}
         self._places = {}
         self._refusals = {}
 

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from hashlib import sha256
-from pathlib import PurePath
 from typing import TypeAlias
 
 import msgspec
@@ -103,7 +102,8 @@ def left_behind(lease: ServiceLease, layout: Layout, local: Layout) -> dict[str,
 
 
 def _overlap(one: str, other: str) -> bool:
-    return PurePath(one).is_relative_to(other) or PurePath(other).is_relative_to(one)
+    shorter, longer = sorted((f"{each.rstrip('/')}/" for each in (one, other)), key=len)
+    return longer.startswith(shorter)
 
 
 def noting_start(lease: ServiceLease, layout: Layout, name: str) -> Iterator[Remember]:
