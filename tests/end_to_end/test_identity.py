@@ -17,6 +17,7 @@ from attrs import frozen
 from nefia.base.errors import NefiaError
 from nefia.net.channel import FrameKind, header
 from nefia.net.handshake import ASK, Hello, Rejection
+from nefia.node.replication.forwarding import Forwarded
 from nefia.tls.certificates import KeyPair
 from nefia.tls.invitation import vouch_for
 from nefia.tls.keystore import TlsFiles
@@ -94,7 +95,7 @@ def ask_as(node_id: str, files: TlsFiles, leader: Daemon, action: str, **params:
         answer = one_handshake(connection)
         if isinstance(answer, Rejection):
             return answer.message
-        body = json.dumps({"action": action, **params}).encode()
+        body = Forwarded("", [json.dumps({"action": action, **params}).encode()]).encode()
         connection.sendall(header(FrameKind.REQUEST, body) + body)
         return connection.recv(1 << 16).decode(errors="replace")
 
