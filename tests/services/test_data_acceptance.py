@@ -333,6 +333,20 @@ class TestAnotherDirectory:
         assert pinned.n1.keeper.obstacle("shop") == ""
         assert await pinned.n1.keeper.examine("shop") == ""
 
+    @pytest.mark.parametrize("name", ["n1", "n2"])
+    async def test_giving_it_up_loses_no_other_data(self, pinned, name):
+        """The operator is on a standby, or on the holder while its disk is not mounted."""
+        pinned.load(SHOP, OTHER)
+        await pinned.n1.accept("/srv/other")
+        assert await pinned.n1.keeper.examine("other") == ""
+        before = all_records(pinned.lease)
+        node = pinned.nodes[name]
+        node.disk.local[ROWS] = Directory()
+        edited = [SHOP, evolve(OTHER, data=None)]
+        said = await refusal(node.accept(ROWS, services=edited, accepts_loss=True))
+        assert f"would also give up the accepted data in {ROWS}" in said
+        assert all_records(pinned.lease) == before
+
 
 class TestAStart:
     @pytest.mark.parametrize("question", ["places_of", "has_mark"])

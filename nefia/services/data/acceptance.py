@@ -148,6 +148,8 @@ class Acceptance:
         basis = Basis(users, basis_of(lease, users))
         kept = [each for its in declared.values() for each in its if each.path not in left_paths]
         self._require_one_holder(places, kept)
+        if accepts_loss and left:
+            await self._require_no_second_loss(places)
         copies = set() if accepts_loss else await self._copies_of(left, layout, basis)
         for place in places:
             if not await self._disk.has_mark(place, token):
@@ -183,6 +185,26 @@ class Acceptance:
                     hint=f"run this on {record.holder}. To move all data here, copy it and name "
                     "no directory",
                 )
+
+    async def _require_no_second_loss(self, places: Sequence[Place]) -> None:
+        """An --accept-loss that lets services leave one directory must not replace another.
+
+        On a standby, it would otherwise make that node's empty directories the accepted ones.
+        """
+        lost = []
+        for place in places:
+            record = self._keeper.record_of(place.path)
+            if record is None or record.is_void:
+                continue
+            is_elsewhere = record.holder not in ("", self._node.node_id)
+            if is_elsewhere or not await self._has_token(place.path, record):
+                lost.append(place.path)
+        if lost:
+            raise Conflict(
+                f"that would also give up the accepted data in {listed(lost)}, which is not here",
+                hint="run this on the server that has that data mounted. Only if it is lost for "
+                f"good, first run nefia data accept --accept-loss {shlex.join(lost)}",
+            )
 
     async def _copies_of(
         self, left: dict[str, dict[str, str]], layout: Layout, basis: Basis
