@@ -131,6 +131,7 @@ BRIEF_COMMANDS = [
     ("systemd-run server", "unit_not_fenced"),
     ("docker start db", "containers_not_fenced"),
     ("docker run --rm -d db", "containers_not_fenced"),
+    ("docker run -dp 80:80 web", "containers_not_fenced"),
     ("docker compose run --detach db", "containers_not_fenced"),
     ("ssh web-1 true; docker compose up -d", "containers_not_fenced"),
     ("docker run --rm postgres pg_isready -d shop", ""),

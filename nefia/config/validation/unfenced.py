@@ -39,7 +39,7 @@ _STARTS_CONTAINERS = re.compile(
     rf"(?<![\w.-])(?:docker|podman|nerdctl)(?:-compose|{_OPTIONS}[ \t]+(?:compose|container))?"
     rf"{_OPTIONS}[ \t]+(?:run|start|restart|up)(?![\w./-])"
 )
-_FOREGROUND_RUN = re.compile(rf"[ \t]run\b(?!{_OPTIONS}[ \t]+(?:--detach|-[it]*d[it]*)\b)")
+_FOREGROUND_RUN = re.compile(rf"[ \t]run\b(?!{_OPTIONS}[ \t]+(?:--detach|-[it]*d[itpve]*)\b)")
 _REMOTE = re.compile(r"(?<![\w.])ssh[ \t][^;&|\n]*")
 _STARTS_UNIT = re.compile(
     r"""(?<![\w.-])(?:
