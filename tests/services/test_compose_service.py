@@ -23,9 +23,9 @@ from nefia.services import systemd_units
 from nefia.services.compose import gates
 from nefia.services.compose.containers import START_LABEL
 from nefia.services.compose.keeper import ProjectKeeper
-from nefia.services.guarded import compose_service
+from nefia.services.guarded import compose_service, worker_project
 from nefia.services.guarded.compose_service import ComposeService, why_projects_cannot_run
-from nefia.services.interface import Tenure
+from nefia.services.interface import BatchEnded, Tenure
 from nefia.services.phases import OPERATOR_RESTARTS
 
 SHOP = ComposeConfig(
@@ -375,3 +375,18 @@ async def test_if_docker_is_slow_the_cause_comes_from_compose(machine, autojump_
     said = (await machine.service.failed()).message
     assert said.startswith("web has exited with code 3")
     assert said.endswith("no table")
+
+
+@pytest.mark.parametrize(("code", "is_batch"), [(0, True), (1, False)])
+async def test_a_batch_has_ended_if_compose_misses_dockers_restart(
+    machine, monkeypatch, code, is_batch
+):
+    monkeypatch.setattr(worker_project, "_has_worked", lambda container: True)
+    machine.project = evolve(PROJECT, parts={"web": PARTS["web"]})
+    machine.containers = {"web": RUNNING}
+    machine.service = worker_project.WorkerProject(SHOP, machine.service._guard)
+    await machine.start()
+
+    machine.service.has_failed(f"exit code 0: web exited with code {code}")
+
+    assert isinstance(await machine.service.failed(), BatchEnded) == is_batch

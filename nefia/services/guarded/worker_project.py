@@ -57,7 +57,18 @@ class WorkerProject(ComposeService):
         return False
 
     async def _has_ended_batch(self, container: Container) -> bool:
-        return container.exit_code == 0 and await self._keeper.in_thread(_has_worked, container)
+        has_succeeded = container.exit_code == 0 or self._is_restarted_after_success(container)
+        return has_succeeded and await self._keeper.in_thread(_has_worked, container)
+
+    def _is_restarted_after_success(self, container: Container) -> bool:
+        """Compose ends if Docker restarts a container before Compose has seen it restarting.
+
+        Docker has then forgotten the exit code, and only Compose's last line has it.
+        """
+        if not (self._failed.is_set() and container.state == "running"):
+            return False
+        name = container.name.removeprefix(f"{container.project}-")
+        return self._failure.endswith(f" {name} exited with code 0")
 
     def interrupt(self, reason: str) -> None:
         self.fence()
