@@ -216,6 +216,10 @@ class Supervisor:
         each.service.fence()
         if each.check_error:
             error += f"; its check says: {each.check_error}"
+        if each.is_stale and each.phase is Phase.STARTING:
+            # A reload has overtaken this start, so the failure may be the former version's.
+            each.stop_reason = RECONFIGURED
+            return Event.STOP
         return self._fail(each, error, stop_reason="it did not start")
 
     async def _watch(self, each: Supervised, tenure: Tenure) -> Event:

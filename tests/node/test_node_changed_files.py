@@ -131,3 +131,19 @@ async def test_any_mix_of_changes_keeps_the_order(site, seed):
         elif change != "none":
             expected.append(f"+{name}")
     assert site.steps() == expected
+
+
+async def test_a_start_that_a_reload_overtakes_is_no_failure_of_the_new_version(site):
+    """As when a rollback arrives while a new leader makes its first start of the bad version."""
+    leader = site.services.cluster.up["n1"].node.services
+    stub = site.stub("c")
+    stub.start_seconds, stub.broken = 5, "the old migration has failed"
+    site.change_files("c")
+    await site.services.reload("n1", A, B, C, D)
+    await trio.sleep(1)
+    await site.services.reload("n1", A, B, C, D)
+
+    await trio.sleep(6)
+    assert (leader.view("c").state, leader.view("c").failures) == ("starting", 0)
+    await trio.sleep(5)
+    assert leader.view("c").failures == 1, "the start with the new files counts"
