@@ -122,8 +122,7 @@ _dry_run = click.option(
     "--force",
     is_flag=True,
     help="Push even if nothing differs, this node lacks the newest version or fails "
-    "`config check` for a fact of its machine, a file has become too large to be copied, or a "
-    "service gives up a place of its data.",
+    "`config check` for a fact of its machine, or a file has become too large to be copied.",
 )
 @pass_setup
 def push(setup: Setup, yes: bool, dry_run: bool, force: bool) -> None:
@@ -177,9 +176,8 @@ def push_of(setup: Setup, config: Config, *, force: bool = False) -> SignedPush:
 @click.option(
     "--force",
     is_flag=True,
-    help="Go on although files that may be data stay as they are, deleted peers come back, "
-    "or a service gives up a place of its data. With --yes, also accept a version that is "
-    "not verified.",
+    help="Go on although files that may be data stay as they are, or deleted peers come back. "
+    "With --yes, also accept a version that is not verified.",
 )
 @pass_setup
 def rollback(setup: Setup, version: str | None, yes: bool, dry_run: bool, force: bool) -> None:
