@@ -198,6 +198,7 @@ async def _save(visit: Visit) -> Response:
         unset=tuple([each for each in unset if each != "expires" or not renews]),
         renews=renews,
         is_own_group=True,
+        keep_key=bool(visit.form["keep_key"]),
     )
     if request.group or "group" in unset:
         preview = await visit.site.ask(replace(request, dry_run=True))
@@ -220,7 +221,8 @@ async def rename(visit: Visit) -> Response:
             # By its key, since a retry would not find the old name.
             key = visit.form["key"]
             name = visit.name(MAX_PEER_NAME_CHARACTERS)
-            renamed = await visit.site.ask(api.PortalRename(visit.secret, key, name))
+            keep_key = bool(visit.form["keep_key"])
+            renamed = await visit.site.ask(api.PortalRename(visit.secret, key, name, keep_key))
             return _done(visit, renamed, "renamed")
     device = (await _shown(visit)).device
     return visit.page("rename", device=device, form=visit.editor(name=device.label), wrong=wrong)

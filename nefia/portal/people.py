@@ -82,7 +82,11 @@ async def _save(visit: Visit) -> Response:
         preview = await visit.site.ask(replace(request, dry_run=True))
         if question := await gains.question(visit, preview.regroupings, back=_url(preview.person)):
             return question
-    return _done(visit, await visit.change(request), "was saved")
+    saved = await visit.change(request)
+    if saved.left_open and (request.group or request.expires):
+        notice = f"{saved.person.name} was saved, but this does not bind the devices below."
+        return _left_open(visit, saved, notice)
+    return _done(visit, saved, "was saved")
 
 
 async def suspend(visit: Visit) -> Response:
@@ -108,8 +112,9 @@ async def rename(visit: Visit) -> Response:
     with words.mistakes() as wrong:
         if visit.submitted:
             is_namesake = bool(visit.form["namesake"])
+            keep_key = bool(visit.form["keep_key"])
             asked = api.PortalRenamePerson(
-                _who(visit), _name(visit), is_namesake, secret=visit.secret
+                _who(visit), _name(visit), is_namesake, keep_key, secret=visit.secret
             )
             return _done(visit, await visit.change(asked), "was renamed")
     person = (await _detail(visit)).person
@@ -119,15 +124,16 @@ async def rename(visit: Visit) -> Response:
 
 
 async def delete(visit: Visit) -> Response:
-    if not visit.submitted:
-        return await _question(visit, "delete_person")
-    detail = await visit.change(api.PortalDeletePerson(_who(visit), secret=visit.secret))
-    return visit.site.redirect("/people", f"{detail.person.name} was deleted.")
+    with words.mistakes() as wrong:
+        if visit.submitted:
+            detail = await visit.change(api.PortalDeletePerson(_who(visit), secret=visit.secret))
+            return visit.site.redirect("/people", f"{detail.person.name} was deleted.")
+    return await _question(visit, "delete_person", wrong=wrong)
 
 
-async def _question(visit: Visit, template: str) -> Response:
+async def _question(visit: Visit, template: str, **more: Any) -> Response:
     detail = await _detail(visit)
-    return visit.page(template, person=detail.person, detail=detail)
+    return visit.page(template, person=detail.person, detail=detail, **more)
 
 
 def _name(visit: Visit) -> str:
@@ -156,9 +162,13 @@ def _shut_out(visit: Visit, leaver: api.PersonDetail, done: str) -> Response:
     if not leaver.left_open:
         return _done(visit, leaver, done)
     notice = f"Access has not ended. {leaver.person.name} is suspended, but see the devices below."
-    if not leaver.in_effect:
+    return _left_open(visit, leaver, notice)
+
+
+def _left_open(visit: Visit, detail: api.PersonDetail, notice: str) -> Response:
+    if not detail.in_effect:
         notice += f" {words.NOT_IN_EFFECT}"
-    return visit.site.redirect(_url(leaver.person), notice, "bad")
+    return visit.site.redirect(_url(detail.person), notice, "bad")
 
 
 def _done(visit: Visit, detail: api.PersonDetail, done: str) -> Response:

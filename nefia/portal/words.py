@@ -53,8 +53,13 @@ _OF_FIELDS = {
     "bad_owner": ("owner", "Use one line of ordinary text."),
     "only_a_label": (
         "owner",
-        "An owner is only a label: it ends no key, and no limit of that person would apply. "
-        "Use Give to a person instead.",
+        "An owner is only a label, so the group, last day and suspension of that person would not "
+        "apply. Give the device to its person instead. For a new device, send an invitation.",
+    ),
+    "other_hands": (
+        "keep_key",
+        "A new name does not end the former user's copy of the file. To hand a device on, give it "
+        "to another person on its page, and end its key there.",
     ),
     "bad_group": ("group", f"Use up to 40 {_NAME_RULE}"),
     "bad_device_group": ("device_group", f"Use up to 40 {_NAME_RULE}"),
@@ -152,7 +157,7 @@ def mistakes() -> Iterator[dict[str, str]]:
         if not reason or reason in _NOT_OF_FORMS:
             raise
         field, text = _OF_FIELDS.get(reason) or ("", refusal(reason))
-        if reason == "bad_policy":
+        if reason in ("bad_policy", "bears_name"):
             text = in_full(error)
         if reason == "known_person":
             text = f"{error.message}. Look under People. For somebody else, enter another name."

@@ -134,10 +134,12 @@ async def test_saving_changes_only_what_was_edited(web):
     before = (await web.office.tunnel("set", name="tablet", group="guests"))["peer"]
 
     page = await admin.press(page, "Save", owner="Support")
+    page = await admin.press(page, "Save", keep_key="yes")
     assert await web.office.peer("tablet") == before | {"owner": "Support"}
     page = await admin.press(page, "Save", expires=in_days(400))
     assert (await web.office.peer("tablet"))["expires_at"] > before["expires_at"]
     page = await admin.press(page, "Save", owner="", group="", expires="")
+    page = await admin.press(page, "Save", keep_key="yes")
     unset = dict.fromkeys(("owner", "group", "expires_at"))
     assert await web.office.peer("tablet") == before | unset
     assert "was saved" in (await admin.press(page, "Save")).text

@@ -224,7 +224,7 @@ async def remove_a_persons_devices(web, admin):
 @scene("/person/rename")
 async def rename_a_person(web, admin):
     page = await page_of(web, admin, "Ann", "/rename")
-    return Form(page, "Rename", "Anne was renamed", ["renamed to Anne"], {"name": "Anne"})
+    return Form(page, "Rename", "Ann Roe was renamed", ["renamed to Ann Roe"], {"name": "Ann Roe"})
 
 
 @scene("/person/delete")

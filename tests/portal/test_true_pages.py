@@ -97,3 +97,26 @@ async def test_the_form_says_why_a_label_is_refused(web, admin):
     page = await admin.press(await admin.open("/device?name=tablet"), "Save", owner="Ann", group="")
     assert "an owner is only a label" in page.text.lower()
     assert (await web.office.peer("tablet"))["owner"] is None
+
+
+async def test_add_device_refuses_the_label_that_the_command_refuses(web, admin):
+    page = await admin.press(await admin.open("/add"), "Add device", name="pad", owner="Ann")
+    assert "only a label" in page.wrong["owner"]
+    assert "pad" not in await web.names()
+
+
+async def test_a_guest_gets_another_name_once_the_form_says_that_it_is_the_same_user(web, admin):
+    asked = await admin.press(await page_of(web, admin, "Ann", "/rename"), "Rename", name="Zoe")
+    assert "does not end the former user's copy" in asked.text
+    assert "Zoe was renamed" in (await admin.press(asked, "Rename", keep_key="yes")).text
+
+
+async def test_neither_a_group_nor_a_deletion_hides_a_labelled_device(web, admin):
+    await web.office.tunnel("set", name="tablet", owner="Ivy")
+
+    saved = await admin.press(await page_of(web, admin, "Ivy"), "Save", group="guests")
+    refusal = await admin.press(await page_of(web, admin, "Ivy", "/delete"), "Delete")
+
+    assert "does not bind the devices below" in saved.one(role="status").text
+    assert "tablet" in saved.one(id="left-open").text
+    assert "would go on working: tablet" in refusal.text

@@ -186,6 +186,9 @@ class HelpDesk(Desk):
     def dismiss_a_leaver_with_an_overlooked_device(self) -> None:
         self.follow("Devices", "Add device")
         self.submit("Add device", {"Device name": "tablet", "Owner": "gina roe"})
+        self.sees("An owner is only a label", "only-a-label")
+        day = f"{datetime.now(UTC) + timedelta(3):%Y-%m-%d}"
+        self.submit("Add device", {"Group": "sales", "Access ends": day})
         self.sees("Download the file", "handout")
         self.page.goto(URL)
         self.follow("People", "Gina Roe")

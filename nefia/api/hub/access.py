@@ -63,6 +63,10 @@ Default: TypeAlias = Annotated[
     ),
 ]
 DryRun: TypeAlias = Annotated[bool, Meta(description="Return the effect, but change nothing.")]
+SameHands: TypeAlias = Annotated[
+    bool,
+    Meta(description="Although the name is somebody else's, the present files are to stay valid."),
+]
 
 
 def is_name(text: str) -> bool:

@@ -12,7 +12,7 @@ from typing import Annotated, Literal, Self, TypeAlias
 from msgspec import Meta, Struct
 
 from nefia.api.action import Change, Params, Read, ReadResult
-from nefia.api.hub.access import DryRun, Rule
+from nefia.api.hub.access import DryRun, Rule, SameHands
 from nefia.api.hub.access_answers import Regroupings
 from nefia.api.hub.grants import MAX_PERSON_CHARACTERS, Invited, NewInvitation, PersonName
 from nefia.api.hub.portal import (
@@ -150,8 +150,9 @@ class PersonDetail(ReadResult, kw_only=True):
     """The upstreams of the hub's DNS that it loses with the person's devices, as sentences."""
     regroupings: Regroupings = ()
     left_open: tuple[str, ...] = ()
-    """If the person is not active or has a last day, the first 1000 peers that work beyond the end
-    of their access, although their `owner`, or else their name, suggests this person."""
+    """The first 1000 working peers that escape the person's suspension, last day or group,
+    although their `owner`, or else their name, suggests this person. While there is one, the
+    person's access has not ended or changed as asked."""
 
 
 class PersonPage(ReadResult):
@@ -246,6 +247,7 @@ class NewName(Who):
     name: PersonName
     """The person's new name."""
     is_namesake: IsNamesake = False
+    keep_key: SameHands = False
 
 
 class PersonRename(NewName, Change[PersonDetail]):

@@ -15,7 +15,7 @@ from msgspec import Meta, Struct
 
 from nefia.api.action import Access, Done, Params, Request
 from nefia.api.history import LastFailover
-from nefia.api.hub.access import DryRun, Rule
+from nefia.api.hub.access import DryRun, Rule, SameHands
 from nefia.api.hub.access_answers import Advice, Regroupings
 from nefia.api.hub.grants import (
     InvitationPage,
@@ -104,6 +104,8 @@ Reason: TypeAlias = Literal[
     "disabled",
     "restricted",
     "only_a_label",
+    "other_hands",
+    "bears_name",
     "routed",
     "shared",
     "in_file",
@@ -157,6 +159,8 @@ REFUSALS: dict[Reason, tuple[type[errors.NefiaError], str]] = {
     "disabled": (errors.Permission, "An administrator has disabled a device of yours."),
     "restricted": (errors.Permission, "An administrator has restricted a device of yours."),
     "only_a_label": (errors.Conflict, "An owner is only a label. Give the device to a person."),
+    "other_hands": (errors.Conflict, "A new name does not end the former user's file."),
+    "bears_name": (errors.Conflict, "A device with this person's name still works."),
     "routed": (errors.Permission, "Networks are routed to this peer. Use the command line."),
     "shared": (errors.Permission, "Another tunnel has this peer too. Use the command line."),
     "in_file": (errors.Conflict, "This peer is in the tunnel's file, which holds no settings."),
@@ -666,6 +670,7 @@ class PortalSet(OnDevice[Changed]):
     """Store `group` even if the device has that group from its person or the claims. Otherwise it
     is taken for a form's field that nobody has edited."""
     dry_run: DryRun = False
+    keep_key: SameHands = False
 
     def check(self) -> Self:
         check_change(None, self.unset, owner=self.owner, group=self.group, expires=self.expires)
@@ -679,6 +684,7 @@ class PortalRename(OnDevice[Changed]):
 
     new_name: Name
     """1 to 40 letters, digits and `._@-`."""
+    keep_key: SameHands = False
 
 
 class PortalDisable(OnDevice[Changed]):

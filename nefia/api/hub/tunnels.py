@@ -16,7 +16,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType, field
 from msgspec.structs import asdict
 
 from nefia.api.action import Change, Params, Read, ReadResult
-from nefia.api.hub.access import DryRun, Rule
+from nefia.api.hub.access import DryRun, Rule, SameHands
 from nefia.api.hub.access_answers import Regroupings
 from nefia.api.services import Traffic
 from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Duration, Name, NextCursor, PageLimit
@@ -349,6 +349,7 @@ class TunnelSet(OnPeer):
     that an administrator has set. The device then gets the portal's `lifetime`, which each sign-in
     renews."""
     dry_run: DryRun = False
+    keep_key: SameHands = False
 
     def check(self) -> Self:
         if self.renews and (self.expires or "expires" in self.unset):
@@ -367,6 +368,7 @@ class TunnelRename(OnPeer, kw_only=True):
 
     new_name: Name
     """1 to 40 letters, digits and `._@-`."""
+    keep_key: SameHands = False
 
 
 class TunnelRotate(OnPeer, kw_only=True):

@@ -28,6 +28,7 @@ from nefia.cli.hub.regrouping import (
     dry_run_option,
     note_handover,
     note_regroupings,
+    same_hands_option,
 )
 from nefia.cli.hub.tunnel.checks import check_name_servers
 from nefia.cli.hub.tunnel.options import NEVER, period_option, service_option
@@ -139,8 +140,8 @@ def set_person(
     if answer.result.regrouped:
         note(f"This has changed the group of these devices: {', '.join(answer.result.regrouped)}.")
     require_in_effect(setup, in_effect=answer.result.in_effect)
-    if "expires" in asked:
-        _require_shut_out(setup, answer.result)
+    if "expires" in asked or "group" in asked:
+        _require_none_left_open(answer.result)
     if given["group"] is not None or "group" in unset:
         check_name_servers(setup, service="")
 
@@ -153,7 +154,8 @@ def suspend(setup: Setup, who: str) -> None:
     """End a person's connections, sign-ins and invitations, and keep them out until resume."""
     answer = setup.answer(api.PersonSuspend(who))
     _report(answer)
-    _require_shut_out(setup, answer.result)
+    require_in_effect(setup, in_effect=answer.result.in_effect)
+    _require_none_left_open(answer.result)
 
 
 @person.command(cls=NefiaCommand)
@@ -181,16 +183,16 @@ def remove(setup: Setup, who: str) -> None:
     _report(answer)
     note("Their keys are revoked. A peer that was never assigned to them stays, whatever its name.")
     note("Their logged connections stay. `nefia tunnel log erase WHO` deletes those.")
-    _require_shut_out(setup, answer.result)
+    require_in_effect(setup, in_effect=answer.result.in_effect)
+    _require_none_left_open(answer.result)
 
 
-def _require_shut_out(setup: Setup, leaver: api.PersonDetail) -> None:
-    """A label gives a device to nobody, so nefia cannot end it. But that is no success."""
-    require_in_effect(setup, in_effect=leaver.in_effect)
-    if leaver.left_open:
+def _require_none_left_open(detail: api.PersonDetail) -> None:
+    """A label gives a device to nobody, so nefia cannot limit it. But that is no success."""
+    if detail.left_open:
         raise Conflict(
-            f"these devices may be {leaver.person.name}'s, but do not end with them, since they do "
-            f"not belong to that person: {listed(leaver.left_open)}",
+            f"these devices may be {detail.person.name}'s, but are not bound by this, since they "
+            f"do not belong to that person: {listed(detail.left_open)}",
             changed=True,
             hint="end each with nefia tunnel remove DEVICE, or give it to its real user with "
             "nefia person assign",
@@ -201,14 +203,15 @@ def _require_shut_out(setup: Setup, leaver: api.PersonDetail) -> None:
 @_who
 @click.argument("name")
 @_namesake
+@same_hands_option
 @changing
 @pass_setup
-def rename(setup: Setup, who: str, name: str, namesake: bool) -> None:
+def rename(setup: Setup, who: str, name: str, namesake: bool, keep_key: bool) -> None:
     """Give a person another name. Their id and their access stay as they are.
 
     While they are not active, nobody is added or invited under a former name either.
     """
-    _report(setup.answer(api.PersonRename(who, name, namesake)))
+    _report(setup.answer(api.PersonRename(who, name, namesake, keep_key)))
 
 
 @person.command(cls=NefiaCommand)

@@ -18,6 +18,9 @@ DRY_RUN = "This was a dry run, so nothing was changed."
 dry_run_option = click.option(
     "--dry-run", is_flag=True, help="Only show who would gain and lose what."
 )
+same_hands_option = click.option(
+    "--keep-key", is_flag=True, help="Change the name, although the former user's file stays valid."
+)
 
 
 def note_regroupings(regroupings: Iterable[Regrouping]) -> None:

@@ -107,8 +107,9 @@ class Assigning:
         keys = command.public_key, command.placeholder_key
         sighted = self._hubs.node.machine.tunnels.sightings.records
         name = person.name if person else ""
-        kept = handover.handover_of(command, peer, name, directory, sighted, self._hubs.now())
-        handover.require_decided(asked, peer.name, kept)
+        now = self._hubs.now()
+        kept = handover.handover_of(command, peer, name, directory, sighted, now)
+        handover.require_decided(asked, peer.name, kept, person, now)
         if person and not by:
             handover.require_no_inherited_gain(peer.name, kept, person, plan.regroupings)
         return plan, _Effects(keys, bool(plan.events), plan.regroupings, kept)

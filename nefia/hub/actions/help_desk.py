@@ -140,6 +140,7 @@ class HelpDesk:
                 group="" if is_unedited else request.group,
                 unset=request.unset,
                 renews=request.renews,
+                keep_key=request.keep_key,
                 dry_run=request.dry_run,
             ).check()
             is_of_guest = peer.identity is not None and peer.identity.is_local
@@ -160,7 +161,9 @@ class HelpDesk:
                 raise refusal("in_file")
             name = as_stored(request.new_name).removesuffix(suffix) + suffix
             check("bad_name", validation.check_name, name)
-            asked = tunnels.TunnelRename(peer.public_key, visit.grant.service, new_name=name)
+            asked = tunnels.TunnelRename(
+                peer.public_key, visit.grant.service, new_name=name, keep_key=request.keep_key
+            )
             return visit.changed(await changer.rename(asked))
 
     @performs(api.PortalDisable)

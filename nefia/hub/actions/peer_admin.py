@@ -56,6 +56,7 @@ from nefia.hub.peers.peer_directory import (
     protected_networks,
 )
 from nefia.hub.people import labels
+from nefia.hub.people.listing import Roster
 from nefia.hub.service import Tunnel
 from nefia.state.commands import (
     AddTunnelPeer,
@@ -65,7 +66,7 @@ from nefia.state.commands import (
     RotateTunnelKey,
     SetKeyDisabled,
 )
-from nefia.state.records import Outcome, TunnelOutcome, unless_refused
+from nefia.state.records import Outcome, PeerState, TunnelOutcome, unless_refused
 from nefia.state.tunnels import rule
 
 Commit: TypeAlias = Callable[[Command, str, Sequence[Happening]], Awaitable[Outcome]]
@@ -75,13 +76,16 @@ Verb: TypeAlias = Literal["added", "changed", "removed"]
 class PeerAdmin:
     """`commit` takes a command, a request id, and the events to commit with it.
 
-    The portal passes its own `commit`, which adds the visitor's grant to each command.
+    The portal passes its own `commit`, which adds the visitor's grant to each command. With
+    `has_person`, that grant gives an added device to a person, as an invitation does.
     """
 
-    def __init__(self, hubs: Hubs, commit: Commit | None = None) -> None:
+    def __init__(
+        self, hubs: Hubs, commit: Commit | None = None, *, has_person: bool = False
+    ) -> None:
         self._node = hubs.node
         self._hubs = hubs
-        self._is_operator = commit is None
+        self._has_person = has_person
         self._commit = commit or self._commit_as_operator
 
     async def _commit_as_operator(
@@ -100,9 +104,9 @@ class PeerAdmin:
             )
             if request.if_needed and (found := await self._existing(tunnel, directory, asked)):
                 return found
-            if self._is_operator:  # A device from an invitation or a sign-in has a person.
-                await self._check_owner(directory, asked)
             command = await self._addition(tunnel, directory, asked)
+            if not self._has_person:
+                await self._check_owner(directory, command, request.request_id)
             await RuleAdmin(self._hubs).restrict_new_hub(directory, asked.client)
             return await self._add(tunnel, directory, asked, command, request.request_id)
 
@@ -115,8 +119,9 @@ class PeerAdmin:
                     directory, peer_settings.as_addition(directory, request)
                 )
             )
-            await self._check_owner(directory, asked)
             command = await self._addition(tunnel, directory, asked, renews=request.renews)
+            keeps_key = request.keep_key
+            await self._check_owner(directory, command, request.request_id, keeps_key=keeps_key)
             if request.dry_run:
                 return await self._try(tunnel, directory, command)
             result = await self._add(tunnel, directory, asked, command, request.request_id)
@@ -126,18 +131,34 @@ class PeerAdmin:
                 result.changed = True
             return result
 
-    async def _check_owner(self, directory: PeerDirectory, asked: TunnelAdd) -> None:
-        record = directory.records.get(asked.public_key)
-        peer = directory.of_record(record) if record else None
-        if not asked.owner or (peer and peer.owner == asked.owner):
+    async def _check_owner(
+        self,
+        directory: PeerDirectory,
+        command: AddTunnelPeer,
+        request_id: str,
+        *,
+        keeps_key: bool = False,
+    ) -> None:
+        """Refuse what an owner label only seems to do. `labels` has the rules."""
+        record = directory.records.get(command.public_key)
+        old = directory.of_record(record) if record else None
+        has_label = command.owner or (old and old.owner)
+        if not has_label or self._node.machine.remembers(request_id):
             return
-        tunnels = self._node.machine.tunnels
-        if peer and (directory.service, peer.public_key) in tunnels.sightings.records:
-            labels.require_same_hands(peer, asked.owner)
-        if not (peer and peer.identity):
-            people = tunnels.people.records.values()
-            now = self._hubs.now()
-            await self._hubs.in_thread(lambda: labels.require_no_escape(asked, people, now))
+        trial = self._group_change(command).trial()
+        unless_refused(trial.add(command, self._hubs.now()))
+        new = peer_in(trial, directory, command.public_key)
+        if old and old.owner != new.owner and not keeps_key:
+            labels.require_same_owner(old, new.owner)
+        if not old or _limits(old) != _limits(new):
+            await self._require_no_escape(directory.service, new)
+
+    async def _require_no_escape(self, service: str, peer: KnownPeer) -> None:
+        if peer.identity or not peer.owner:
+            return
+        roster = Roster.of(self._hubs)
+        for person in await self._hubs.in_thread(lambda: labels.people_named(peer.owner, roster)):
+            labels.require_no_escape(peer, service, person, self._node.machine.tunnels, roster.now)
 
     async def _addition(
         self, tunnel: Tunnel, directory: PeerDirectory, asked: TunnelAdd, *, renews: bool = False
@@ -230,6 +251,10 @@ class PeerAdmin:
             command = await self._hubs.in_thread(
                 lambda: peer_settings.renaming(directory, request, is_retry=is_retry)
             )
+            peer = directory.of_record(directory.records[command.public_key])
+            # An expired device that gets another name is about to be renewed for somebody else.
+            if peer.state is PeerState.EXPIRED and not request.keep_key:
+                labels.require_same_hands(peer.name, command.name, peer.name)
             return await self._change(tunnel, directory, command, request.request_id, "changed")
 
     @performs(TunnelRotate)
@@ -308,6 +333,8 @@ class PeerAdmin:
             owner = peer.identity and self._node.machine.tunnels.person(peer.identity)
             if owner and not is_disabled and rule.standing(owner, self._hubs.now()) != "active":
                 raise refusal("suspended")  # Enabling the key would not admit it.
+            if not is_disabled and peer.state is PeerState.DISABLED:
+                await self._require_no_escape(directory.service, peer)
             await self._commit(SetKeyDisabled(key, is_disabled), request.request_id, ())
             in_effect = await tunnel.sync_peers() and not tunnel.is_left_out(key)
             after = evolve(directory, registry=tunnel.store.registry())
@@ -381,3 +408,7 @@ class PeerAdmin:
         was = old.shown(unheard, offset_ms)
         now = new.shown(unheard, offset_ms)
         return new_settings(was, now, "owner", "group", "expires_at")
+
+
+def _limits(peer: KnownPeer) -> tuple[str, str, int]:
+    return peer.owner, peer.group, peer.expires_ms

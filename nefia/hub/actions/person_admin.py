@@ -19,6 +19,7 @@ from nefia.api.hub import people as api
 from nefia.api.hub.access_answers import Regroupings
 from nefia.api.hub.portal import refusal
 from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, NewerFormat
+from nefia.base.text import listed
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.together import Attempt, Plan
@@ -27,7 +28,7 @@ from nefia.hub.dns.settings import lost_upstreams
 from nefia.hub.peers.admission import PeerRegistry
 from nefia.hub.peers.lost_keys import is_placeholder
 from nefia.hub.peers.peer_settings import duration_ms
-from nefia.hub.people import namesakes
+from nefia.hub.people import labels, namesakes
 from nefia.hub.people.left_behind import restricted
 from nefia.hub.people.listing import Roster, find_person, known_people
 from nefia.state.commands import ChangePerson
@@ -220,9 +221,12 @@ class PersonAdmin:
             )
         if command.deletes:
             self._require_present_issuer(command)
+            await self._require_none_left(command.identity)
         if isinstance(asked, api.NewName) and command.new_name != command.name:
             who = command.identity
             await self._require_own_name(command.new_name, who, is_namesake=asked.is_namesake)
+            if not asked.keep_key:
+                self._require_same_guest(command)
         if not _is_dry_run(asked):
             return await self._change(command, attempt)
         plan = await Plan.of(self._hubs, [command])
@@ -231,6 +235,24 @@ class PersonAdmin:
             regrouped=self._regrouped(command.identity, plan.after),
             regroupings=plan.regroupings,
         )
+
+    async def _require_none_left(self, who: Identity) -> None:
+        roster = Roster.of(self._hubs)
+        disabled = self._node.machine.tunnels.disabled.records
+        await self._hubs.in_thread(
+            lambda: labels.require_none_left(roster.named(who), roster, disabled)
+        )
+
+    def _require_same_guest(self, renaming: ChangePerson) -> None:
+        """Only a name identifies a guest, so a renaming can turn one guest into the next."""
+        who = renaming.identity
+        if not who.is_local:
+            return
+        grants = self._people.grants(who, self._hubs.now())
+        invited = [it for it in grants if it.kind is GrantKind.INVITATION and it.holder == who]
+        devices = [it.name for it in self._people.devices(who)] + [it.name for it in invited]
+        if devices:
+            labels.require_same_hands(renaming.name, renaming.new_name, listed(devices))
 
     def _require_present_issuer(self, command: ChangePerson) -> None:
         """A deleted person stays suspended, and at a former issuer that keeps all newcomers out."""
@@ -327,7 +349,7 @@ class PersonAdmin:
         admitted = await self._hubs.in_thread(lambda: roster.admitted_by(who))
         same_owner = await self._hubs.in_thread(lambda: roster.with_same_owner(person))
         disabled = self._node.machine.tunnels.disabled.records
-        left_open = await self._hubs.in_thread(lambda: roster.left_open(person, disabled))
+        left_open = await self._hubs.in_thread(lambda: labels.left_open(person, roster, disabled))
         return api.PersonDetail(
             person=roster.shown(person, len(devices)),
             devices=devices,

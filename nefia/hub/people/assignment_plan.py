@@ -101,7 +101,7 @@ class Planner:
             now = self.roster.now
             handover = handover_of(command, peer, person.name, self.directory, self.sighted, now)
             try:
-                require_decided(asked, peer.name, handover)
+                require_decided(asked, peer.name, handover, person, now)
             except Conflict as error:
                 # By its handover, the caller knows that this row takes the options.
                 problem = _text(error)
@@ -174,10 +174,12 @@ def rights_after(
 def without_stale_owner(
     command: AssignDevice, peer: KnownPeer, person: Person | None, level: int
 ) -> AssignDevice:
-    """Let a device that leaves a person lose its owner label, unless that names the new one."""
-    leaves_person = peer.identity not in (None, command.identity)
+    """Let a device that leaves its user lose its owner label, unless that names the new one."""
+    is_certain = not command.only_leavers_key or peer.state is PeerState.EXPIRED
+    ends_key = bool(command.placeholder_key) and is_certain
+    leaves_user = peer.identity != command.identity if peer.identity else ends_key
     names_new_person = person is not None and peer.owner.casefold() == person.name.casefold()
-    is_stale = leaves_person and bool(peer.owner) and not names_new_person
+    is_stale = leaves_user and bool(peer.owner) and not names_new_person
     return replace(command, drops_owner=is_stale and level >= SAFE_DEFAULTS_LEVEL)
 
 

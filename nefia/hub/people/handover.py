@@ -109,12 +109,17 @@ def handover_of(
     )
 
 
-def require_decided(asked: PersonAssign | Assignment, device: str, handover: Handover) -> None:
+def require_decided(
+    asked: PersonAssign | Assignment, device: str, handover: Handover, to: Person | None, now: int
+) -> None:
     """Raise Conflict if a former user's copy would go on working, and nobody has asked for that."""
     if handover.has_former_user and handover.keeps_key and not asked.keep_key:
         former = handover.former_person or "its former user"
+        effect = "go on working"
+        if to and rule.standing(to, now) != "active":
+            effect = f"work again if {to.name} got access again"
         raise Conflict(
-            f"{former} may have a copy of the file of {device}, which would go on working",
+            f"{former} may have a copy of the file of {device}, which would {effect}",
             changed=False,
             hint="add --end-key, and send a new file; or --keep-key, if it stays in the same hands",
         )

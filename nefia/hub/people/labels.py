@@ -1,58 +1,135 @@
-"""Refuses an owner label that promises what only an assignment does.
+"""Keeps a name from seeming to do what only an assignment does. There are two rules.
 
-A label gives a device to nobody, and changing it ends no key. But whoever writes a guest's name
-there expects the device to end with that guest, and whoever replaces the name has handed it on.
+*A new name hands nothing on.* Whoever replaces Bob by Carl on a loaner has given it to Carl, but
+Bob's copy of its file still works. So the request is refused, unless it says to keep the key.
+
+*A label binds nothing.* Whoever writes Gina's name on a device expects it to end with her, and to
+have her group. So a change of the device that would escape her limits is refused. A change that
+limits Gina is never refused, and its answer lists the devices that it leaves open.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterator
 
-from nefia.api.hub.tunnels import TunnelAdd
 from nefia.base.errors import Conflict
-from nefia.hub.peers.known_peer import KnownPeer
-from nefia.hub.people.namesakes import KnownPeople, described, may_be_one
-from nefia.state.records import PeerState, Person
+from nefia.base.text import listed
+from nefia.hub.peers.known_peer import KnownPeer, person_name
+from nefia.hub.peers.lost_keys import is_placeholder
+from nefia.hub.people.listing import Roster
+from nefia.hub.people.namesakes import described, may_be_one
+from nefia.state.records import PeerProfile, PeerState, Person
 from nefia.state.tunnels import rule
+from nefia.state.tunnels.peers import Tunnels
 
 
-def require_same_hands(peer: KnownPeer, label: str) -> None:
-    """Refuse to name another owner for a device whose key has connected. Raises Conflict."""
-    if peer.identity and (peer.state is PeerState.ACTIVE or may_be_one(label, peer.person_name)):
-        return  # It goes on ending with its person, and no renewal for another one is to come.
-    former = peer.owner or peer.person_name
-    if former and not may_be_one(label, former):
+def require_same_hands(former: str, new: str, device: str) -> None:
+    """Raise Conflict if the name `new` stands for somebody else than `former`, or for nobody."""
+    if not may_be_one(former, new):
         raise Conflict(
-            f"{former} may have a copy of the file of {peer.name}, which a new owner does not end",
+            f"{former} may have a copy of the file of {device}, which a change of name does not "
+            "end",
             changed=False,
-            hint="first give it a new key, as with nefia tunnel rotate; or, if it stays in the "
-            f"same hands, first {'clear its owner' if peer.owner else 'rename its person'}",
-            reason="only_a_label",
+            hint="hand it on with nefia person assign WHO DEVICE --end-key; or, if nobody but its "
+            "present user has its key, repeat this with --keep-key",
+            reason="other_hands",
         )
 
 
-def require_no_escape(asked: TunnelAdd, people: Iterable[Person], now: int) -> None:
-    """Refuse a device of nobody that bears a person's name, but would escape their limits.
+def require_same_owner(peer: KnownPeer, label: str) -> None:
+    """Refuse to give a device another owner label, or none if `label` is empty."""
+    if peer.identity and (not label or may_be_one(label, peer.person_name)):
+        return  # The device goes on ending with its person, and the label says nothing else.
+    if former := peer.owner or peer.person_name:
+        require_same_hands(former, label, peer.name)
 
-    Call it in a thread. Raises Conflict.
-    """
-    limited = (each for each in people if _would_escape(asked, each, now))
-    same, alike = KnownPeople(limited, now).match(asked.owner)
-    if person := same or next(iter(alike), None):
+
+def people_named(label: str, roster: Roster) -> list[Person]:
+    """Return whom an owner label or a device's name may stand for. Call it in a thread."""
+    exact = [each for each in roster.everybody if label.casefold() in _names_of(each)]
+    return exact or [each for each in roster.everybody if _may_name(label, each)]
+
+
+def require_no_escape(
+    peer: KnownPeer, service: str, person: Person, tunnels: Tunnels, now: int
+) -> None:
+    """Raise Conflict if a device of nobody would escape the limits of the person on its label."""
+    whose = service, person.identity
+    # A contractor's group may be set only on his laptop, and then binds his next device too.
+    needs_group = tunnels.needs_group(*whose) or tunnels.had_narrower_group(*whose)
+    if _escapes(peer.group, peer.expires_ms, person, now) or (needs_group and not peer.group):
         raise Conflict(
             f"an owner is only a label, so the group, last day and suspension of "
-            f"{described(person, now)} would not bind {asked.name}",
+            f"{described(person, now)} would not bind {peer.name}",
             changed=False,
-            hint="leave the owner out, and give the device to its person with nefia person assign",
+            hint="give the device to its person with nefia person assign; for a new device, "
+            "first add it without an owner",
             reason="only_a_label",
         )
 
 
-def _would_escape(asked: TunnelAdd, person: Person, now: int) -> bool:
-    if person.is_forgotten or person.has_moved:
-        return False
+def left_open(person: Person, roster: Roster, disabled: Container[str]) -> list[str]:
+    """Return the devices that bear a person's name, but escape their limits. Use a thread."""
+    if not _escapes("", 0, person, roster.now):
+        return []  # The person has no limit.
+    bearing = _working_under_name_of(person, roster, disabled)
+    return sorted(
+        name for name, it in bearing if _escapes(it.group, it.expires_ms, person, roster.now)
+    )
+
+
+def require_none_left(person: Person, roster: Roster, disabled: Container[str]) -> None:
+    """Refuse to delete a person while a device with their name works. Call it in a thread.
+
+    Afterwards, no page or command would show that the device may be a leaver's.
+    """
+    if names := sorted(name for name, _ in _working_under_name_of(person, roster, disabled)):
+        raise Conflict(
+            f"these devices may be {person.name}'s, and would go on working: {listed(names)}",
+            changed=False,
+            hint="first remove each, or give it to its real user",
+            reason="bears_name",
+        )
+
+
+def _escapes(group: str, expires_ms: int, person: Person, now: int) -> bool:
+    """Tell whether a device with this group and expiry gets what the person's own would not."""
     if rule.standing(person, now) != "active":
         return True
-    lacks_last_day = person.expires_ms and not asked.expires
-    lacks_group = person.group and not asked.group
-    return bool(lacks_last_day or lacks_group)
+    if person.expires_ms and not 0 < expires_ms <= person.expires_ms:
+        return True
+    return person.group not in ("", group)
+
+
+def _working_under_name_of(
+    person: Person, roster: Roster, disabled: Container[str]
+) -> Iterator[tuple[str, rule.Terms]]:
+    """Yield the working devices that are not the person's, but whose owner or name suggests so."""
+    names = _names_of(person)
+    names_of_others = {name for each in roster.everybody for name in _names_of(each)} - names
+    for place, peer in roster.index.peers.items():
+        profile = roster.profiles.get(place) or PeerProfile(*place)
+        terms = rule.terms(peer, profile, roster.records, roster.now)
+        is_barred = peer.public_key in disabled or is_placeholder(peer.public_key)
+        if terms.state is not PeerState.ACTIVE or is_barred:
+            continue
+        holder = person_name(profile, roster.records)
+        if profile.identity == person.identity or holder.casefold() in names:
+            continue
+        owner = profile.owner.casefold()
+        # A guest who is named after the device may be a second entry for the same human.
+        if holder and holder != peer.name:
+            bears_name = owner in names
+        else:
+            bears_name = owner not in names_of_others and _may_name(owner or peer.name, person)
+        if bears_name:
+            yield peer.name, terms
+
+
+def _may_name(label: str, person: Person) -> bool:
+    return any(may_be_one(label, name) for name in _names_of(person))
+
+
+def _names_of(person: Person) -> set[str]:
+    subject = person.subject if person.identity.is_local else ""
+    return {each.casefold() for each in (person.name, subject, *person.former_names) if each}

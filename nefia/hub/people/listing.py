@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import Counter, defaultdict
-from collections.abc import Container, Iterator, Mapping
+from collections.abc import Container, Mapping
 from itertools import islice
 
 from attrs import frozen
@@ -15,11 +15,9 @@ from nefia.base.errors import Conflict, NotFound
 from nefia.base.text import format_instant, listed
 from nefia.config.tunnel.peer_names import composed
 from nefia.hub.hubs import Hubs
-from nefia.hub.peers.known_peer import person_name
-from nefia.hub.peers.lost_keys import is_placeholder
-from nefia.hub.peers.people_index import Device, PeopleIndex, cursor_of
-from nefia.hub.people.namesakes import KnownPeople, may_be_one
-from nefia.state.records import Identity, PeerProfile, PeerState, Person
+from nefia.hub.peers.people_index import PeopleIndex, cursor_of
+from nefia.hub.people.namesakes import KnownPeople
+from nefia.state.records import Identity, PeerProfile, Person
 from nefia.state.tunnels import rule
 
 
@@ -119,42 +117,6 @@ class Roster:
         folded = {each.casefold() for each in labels if each}
         alike = (pair for label in folded for pair in self.index.by_owner.get(label, ()))
         return sorted(peer.name for peer, profile in alike if profile.identity != who)
-
-    def left_open(self, person: Person, disabled: Container[str]) -> list[str]:
-        """Return the peers that bear this person's name, and work once their access has ended."""
-        if rule.standing(person, self.now) != "active":
-            end_ms = self.now
-        elif person.expires_ms:
-            end_ms = person.expires_ms
-        else:
-            return []
-        found = []
-        for peer, profile in self._bearing_name_of(person):
-            state = rule.terms(peer, profile, self.records, end_ms).state
-            works = state is PeerState.ACTIVE and peer.public_key not in disabled
-            if works and not is_placeholder(peer.public_key):
-                found.append(peer.name)
-        return sorted(found)
-
-    def _bearing_name_of(self, person: Person) -> Iterator[Device]:
-        """Yield the devices that are not the person's, but whose owner or name suggests so."""
-        names = {each.casefold() for each in (person.name, *person.former_names) if each}
-        names_of_others = {each.name.casefold() for each in self.everybody} - names
-        for place, peer in self.index.peers.items():
-            profile = self.profiles.get(place) or PeerProfile(*place)
-            holder = person_name(profile, self.records)
-            if peer.is_removed or profile.identity == person.identity or holder.casefold() in names:
-                continue
-            owner = profile.owner.casefold()
-            # A guest who is named after the device may be a second entry for the same human.
-            if holder and holder != peer.name:
-                bears_name = owner in names
-            elif owner in names_of_others:
-                bears_name = False
-            else:
-                bears_name = any(may_be_one(owner or peer.name, name) for name in names)
-            if bears_name:
-                yield peer, profile
 
     def admitted_by(self, who: Identity) -> list[str]:
         admitted = self.index.by_admitter.get(who, ())

@@ -25,7 +25,7 @@ _APOSTROPHES = re.compile("['\N{RIGHT SINGLE QUOTATION MARK}]")
 _ADDRESS = re.compile(r"([^\s@]+)@[^\s@]+")
 _IMPERSONAL = re.compile(
     r"(?:laptop|notebook|desktop|pc|mac|macbook|phone|iphone|mobile|android|tablet|ipad|router"
-    r"|device|guest|home|work|old|new)?\d*|."
+    r"|device|loaner|spare|guest|home|work|old|new)?\d*|."
 )
 """The words of a device's name that say nothing about whose it is."""
 

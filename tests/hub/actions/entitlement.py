@@ -624,7 +624,9 @@ class Company:
         who = self.people[name]
         if len(who.new_names) < MOST_RENAMES:
             who.new_names.append(f"P{next(self.numbers)}")
-            await self.through_crash("person_rename", who=who.identity.id, name=who.new_names[-1])
+            await self.through_crash(
+                "person_rename", who=who.identity.id, name=who.new_names[-1], keep_key=True
+            )
 
     async def delete(self, name: str) -> None:
         """A deleted leaver tries to sign in. They are then listed again, for the next steps."""

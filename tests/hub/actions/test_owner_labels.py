@@ -5,14 +5,14 @@ from __future__ import annotations
 from unittest.mock import AsyncMock
 
 import pytest
+import trio
 
 from nefia.base.errors import Conflict
 from nefia.hub.actions.rule_admin import RuleAdmin
 from nefia.hub.people.namesakes import may_be_one
-from tests.hub.actions.office import new_key
+from tests.hub.actions.office import new_key, refused, restrict
 from tests.hub.actions.payroll_policy import POLICY
 from tests.hub.actions.restoring import access
-from tests.portal.visits import hear
 
 pytestmark = pytest.mark.slow
 
@@ -40,43 +40,185 @@ def test_which_names_may_be_one_human(label, other, is_one):
     assert may_be_one(label, other) == may_be_one(other, label) == is_one
 
 
-async def test_a_used_loaner_gets_its_next_owner_only_after_a_new_key(office):
+async def by_command(office, action, **params):
+    return await office.tunnel(action, **params)
+
+
+async def by_portal(office, action, **params):
+    return await (await office.admin())(action, **params)
+
+
+DOORS = pytest.mark.parametrize("door", [by_command, by_portal])
+
+
+@DOORS
+@pytest.mark.parametrize("change", [{"owner": "Carl"}, {"unset": ["owner"]}])
+async def test_a_new_label_needs_a_choice_although_the_file_was_never_used(office, door, change):
     key = await add(office, "loaner", owner="Bob")
-    await hear(office, key, "192.0.2.7:51820", handshake=1_000)
-    await office.tunnel("set", name="loaner", owner="Bob Roe")
+    await door(office, "set", name="loaner", owner="Bob Roe")
 
     with pytest.raises(Conflict, match="Bob Roe may have a copy"):
-        await office.tunnel("set", name="loaner", owner="Carl", group="finance")
+        await door(office, "set", name="loaner", **change)
+    assert (await office.peer("loaner"))["owner"] == "Bob Roe"
+    await door(office, "set", name="loaner", keep_key=True, **change)
+
+    assert (await office.peer("loaner"))["owner"] == change.get("owner")
+    assert key in access(office)
+
+
+async def test_adding_a_key_again_replaces_no_label(office):
+    key = await add(office, "loaner", owner="Bob")
+    with refused("other_hands"):
+        await office.tunnel("add", name="loaner", public_key=key, owner="Carl")
+
+
+async def test_the_advised_handover_leaves_nothing_of_the_former_owner(office):
+    key = await add(office, "loaner", owner="Bob")
+    for name in ("Bob", "Carl"):
+        await office.ask("person_add", name=name)
+
+    await office.ask("person_assign", service="wg0", name="loaner", who="Carl", end_key=True)
     await office.tunnel("rotate", name="loaner", public_key=new_key())
-    await office.tunnel("set", name="loaner", owner="Carl", group="finance")
 
     assert key not in access(office)
+    assert not (await office.ask("person_remove", who="Bob"))["left_open"]
 
 
-async def test_a_guests_disabled_device_is_not_handed_on_by_a_label(office):
-    await (await office.invite("tim")).use(key := new_key())
-    await hear(office, key, "192.0.2.7:51820", handshake=1_000)
-    await office.tunnel("disable", name="tim")
+async def test_a_guests_device_is_not_handed_on_by_a_label(office):
+    await (await office.invite("tim")).use()
 
     with pytest.raises(Conflict, match="tim may have a copy"):
         await office.tunnel("set", name="tim", owner="Uwe")
+    await office.tunnel("set", name="tim", owner="Tim Roe")
+    await office.tunnel("set", name="tim", unset=["owner"])
 
 
+@DOORS
+async def test_an_expired_device_is_renewed_in_one_step_but_not_under_another_name(office, door):
+    key = await add(office, "tim", expires="1s")
+    await trio.sleep(2)
+
+    with refused("other_hands"):
+        await door(office, "rename", name="tim", new_name="uwe")
+    await door(office, "rename", name="tim", new_name="tim-old")
+    await door(office, "rename", name="tim-old", new_name="timothy", keep_key=True)
+    await door(office, "set", name="timothy", expires="7d")
+
+    assert key in access(office)
+
+
+@pytest.mark.parametrize("seconds", [0, 20])
+async def test_a_guest_is_extended_in_one_step_but_not_renamed_to_the_next(office, seconds):
+    await office.ask("person_add", name="Xaver")
+    await office.ask("person_set", who="Xaver", expires="10s")
+    await (await office.invite("pc", person="Xaver")).use(key := new_key())
+    await trio.sleep(seconds)
+
+    with pytest.raises(Conflict, match="Xaver may have a copy of the file of pc"):
+        await office.ask("person_rename", who="Xaver", name="Yvonne")
+    with refused("other_hands"):
+        await by_portal(office, "rename_person", who="Xaver", name="Yvonne")
+    await office.ask("person_set", who="Xaver", expires="7d")
+    await office.ask("person_rename", who="Xaver", name="Xaver Roe")
+    await office.ask("person_rename", who="Xaver Roe", name="Xavier Roe", keep_key=True)
+
+    assert key in access(office)
+
+
+async def test_an_open_invitation_counts_as_a_file_but_staff_are_renamed_freely(office):
+    await office.invite("xaver")
+    with refused("other_hands"):
+        await office.ask("person_rename", who="xaver", name="Yvonne")
+
+    await (await office.sign_in("bob")).add_device("phone")
+    await office.ask("person_rename", who="Bob", name="Robert")
+
+
+@DOORS
 @pytest.mark.parametrize(
     ("action", "limit"),
     [("person_set", {"expires": "7d"}), ("person_set", {"group": "a"}), ("person_suspend", {})],
 )
-async def test_a_label_does_not_escape_its_persons_limit(office, action, limit):
+async def test_a_label_does_not_escape_its_persons_limit(office, door, action, limit):
     await office.ask("person_add", name="Gina Roe")
     await office.ask(action, who="Gina Roe", **limit)
 
-    with pytest.raises(Conflict, match="only a label"):
-        await add(office, "tablet", owner="gina.roe@example.com")
+    for owner in ("gina.roe@example.com", "Gina"):
+        with refused("only_a_label"):
+            await door(office, "add", name="tablet", public_key=new_key(), owner=owner)
     await add(office, "tablet")
     with pytest.raises(Conflict, match="only a label"):
-        await office.tunnel("set", name="tablet", owner="Gina Roe")
+        await door(office, "set", name="tablet", owner="Gina Roe")
     await office.ask("person_assign", service="wg0", name="tablet", who="Gina Roe")
     await office.tunnel("set", name="tablet", owner="Gina Roe")
+
+
+@DOORS
+async def test_nor_the_group_that_only_the_persons_other_device_has(office, door, monkeypatch):
+    monkeypatch.setattr(RuleAdmin, "_require_ready", AsyncMock())
+    await restrict(office)
+    await office.ask("person_add", name="Walt")
+    await (await office.invite("laptop", person="Walt", group="contractors")).use()
+    asked = {"name": "pc", "public_key": new_key(), "owner": "Walt"}
+
+    with refused("only_a_label"):
+        await door(office, "add", **asked)
+    await door(office, "add", **asked, group="contractors")
+
+
+@pytest.mark.parametrize(
+    "change", [{"expires": "8d"}, {"group": "b"}, {"unset": ["expires"]}, {"unset": ["group"]}]
+)
+async def test_a_labelled_device_does_not_escape_later(office, change):
+    await office.ask("person_add", name="Gina")
+    await office.ask("person_set", who="Gina", expires="7d", group="a")
+    await add(office, "tablet", owner="Gina", expires="6d", group="a")
+
+    with refused("only_a_label"):
+        await office.tunnel("set", name="tablet", **change)
+
+
+@DOORS
+async def test_a_device_with_a_leavers_label_is_not_enabled(office, door):
+    await office.ask("person_add", name="Hanna")
+    key = await add(office, "pc", owner="Hanna")
+    await office.ask("person_suspend", who="Hanna")
+    await door(office, "disable", name="pc")
+
+    with refused("only_a_label"):
+        await door(office, "enable", name="pc")
+
+    assert (await office.peer(key))["state"] == "disabled"
+
+
+async def test_a_label_that_is_an_active_persons_name_stands_for_no_leaver(office):
+    for name in ("Fred Lang", "Fred"):
+        await office.ask("person_add", name=name)
+    await office.ask("person_remove", who="Fred Lang")
+
+    assert await add(office, "pc", owner="Fred") in access(office)
+
+
+async def test_nobody_is_deleted_while_a_device_with_their_name_works(office):
+    await office.ask("person_add", name="Paul")
+    await add(office, "pc", owner="Paul")
+
+    with pytest.raises(Conflict, match="would go on working: pc"):
+        await office.ask("person_delete", who="Paul")
+    await office.tunnel("remove", name="pc")
+
+    assert (await office.ask("person_delete", who="Paul"))["person"]["state"] == "deleted"
+
+
+async def test_a_group_names_the_devices_that_escape_it(office):
+    await office.ask("person_add", name="Gina")
+    await add(office, "default", owner="Gina")
+    await add(office, "other", owner="Gina", group="staff")
+    await add(office, "same", owner="Gina", group="guests")
+
+    limited = await office.ask("person_set", who="Gina", group="guests")
+
+    assert list(limited["left_open"]) == ["default", "other"]
 
 
 async def test_a_last_day_names_the_devices_that_outlast_it(office):
@@ -125,6 +267,23 @@ async def test_an_unused_file_of_another_owner_needs_a_choice(office, door):
     await door(office, end_key=True)
 
     assert key not in access(office)
+
+
+@pytest.mark.parametrize("door", [assign, assign_many])
+async def test_the_refusal_for_a_leaver_does_not_say_that_the_file_would_work(office, door):
+    await add(office, "laptop", owner="Lars")
+    await office.ask("person_add", name="Ivy")
+    await office.ask("person_remove", who="Ivy")
+
+    with pytest.raises(Conflict, match="would work again if Ivy got access again"):
+        await door(office)
+
+
+async def test_one_loaner_says_nothing_about_the_next(office):
+    await office.ask("person_add", name="Mia")
+    await (await office.invite("loaner-3", person="Mia")).use()
+
+    assert (await office.tunnel("invite", name="loaner-5"))["url"]
 
 
 @pytest.mark.parametrize("door", [assign, assign_many])

@@ -159,7 +159,8 @@ def test_an_interrupted_long_list_says_how_far_it_has_got(tmp_path):
     assert "nothing was changed" not in result.stderr.lower()
 
 
-def test_a_last_day_fails_if_a_labelled_device_outlasts_it(tmp_path):
+def test_a_last_day_or_group_fails_if_a_labelled_device_escapes_it(tmp_path):
     with FakeDaemon(tmp_path, person_set=DETAIL | {"left_open": ["tablet"], "in_effect": True}):
         assert run("person", "set", "Bob", "--expires", "7d").exit_code == 1
+        assert run("person", "set", "Bob", "--group", "guests").exit_code == 1
         assert run("person", "set", "Bob", "--device-limit", "2").exit_code == 0

@@ -87,7 +87,7 @@ def note_warnings(result: api.PeerResult) -> None:
         note(f"warning: {warning}")
 
 
-def note_obstacles(result: api.PeerResult) -> None:
+def note_obstacles(result: api.PeerResult, *, is_renewed: bool = False) -> None:
     """Say why a peer that was just changed cannot connect, if there is a reason."""
     name = result.peer.name
     note_regroupings(result.regroupings or ())
@@ -99,6 +99,12 @@ def note_obstacles(result: api.PeerResult) -> None:
             f"What a server still sends to that address reaches {name}, which can answer it "
             "whatever its access rules say. End such streams at their servers."
         )
+    if result.peer.person and result.peer.state == "expired" and is_renewed:
+        note(
+            f"{name} stays expired, since its person's last day has passed. To extend that, run "
+            f"nefia person set {result.peer.person} --expires DURATION."
+        )
+        return
     if result.peer.person and result.peer.state in ("expired", "disabled"):
         note(f"First see whether its owner has access: nefia person show {result.peer.person}.")
     if result.peer.state == "expired":

@@ -6,12 +6,13 @@ from typing import Any
 
 import click
 from msgspec import to_builtins
+from msgspec.structs import replace
 
 from nefia.api.hub import tunnels as api
 from nefia.api.hub.plain_settings import plain_settings
 from nefia.base.text import format_days, ip_of
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
-from nefia.cli.hub.regrouping import DRY_RUN, dry_run_option, note_regroupings
+from nefia.cli.hub.regrouping import DRY_RUN, dry_run_option, note_regroupings, same_hands_option
 from nefia.cli.hub.tunnel.checks import check_name_servers
 from nefia.cli.hub.tunnel.handout import note_pitfalls
 from nefia.cli.hub.tunnel.options import (
@@ -74,6 +75,7 @@ def _described(peer: api.Peer) -> str:
 )
 @click.option("--renews", is_flag=True, help="Its person's sign-ins set its expiry again.")
 @click.option("--file-updated", is_flag=True, help="Its file was corrected, and is not outdated.")
+@same_hands_option
 @dry_run_option
 @changing
 @pass_setup
@@ -83,7 +85,8 @@ def set_peer(setup: Setup, /, allowed_ips: tuple[str, ...] | None, **asked: Any)
     A list replaces the former one, and an empty list such as --dns '' overrides the default.
     """
     request = api.TunnelSet(allowed_ips=allowed_ips or (), **asked)
-    if request == api.TunnelSet(request.name, request.service, dry_run=request.dry_run):
+    options = {"dry_run": request.dry_run, "keep_key": request.keep_key}
+    if request == replace(api.TunnelSet(request.name, request.service), **options):
         raise click.UsageError("Give a setting to change, such as --expires 30d.")
     answer = setup.answer(request)
     peer = answer.result.peer
@@ -107,7 +110,7 @@ def set_peer(setup: Setup, /, allowed_ips: tuple[str, ...] | None, **asked: Any)
         note(
             f"To bind all devices of its owner, later ones too, use nefia person set {peer.person}."
         )
-    note_obstacles(answer.result)
+    note_obstacles(answer.result, is_renewed=bool(request.expires) or "expires" in request.unset)
     require_in_effect(setup, in_effect=answer.result.in_effect)
     check_name_servers(setup, request.service, peer.public_key)
 
