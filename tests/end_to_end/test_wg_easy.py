@@ -47,7 +47,7 @@ def test_clients_keep_their_files_and_their_restrictions(tmp_path, version):
 
         unconfirmed = node.cli("tunnel", "import", *data.split())
         assert "Laptop-2: 10.8.0.2/32" in unconfirmed.stdout
-        assert "add --yes" in unconfirmed.stderr
+        assert "Add --yes" in unconfirmed.stderr
         assert "150 to import, 0 known" in node.type(f"nefia tunnel import {data} --dry-run")
         assert "150 imported, 0 known" in node.type(f"nefia tunnel import {data} --yes")
         assert "0 imported, 150 known" in node.type(f"nefia tunnel import {data} --yes")

@@ -188,7 +188,7 @@ async def enable(office):
 
 
 async def relabel(office):
-    await office.tunnel("set", name="laptop", owner="Ivy")
+    await office.tunnel("set", name="laptop", owner="Ivy", keep_key=True)
 
 
 @pytest.mark.parametrize("door", [assign, assign_many, assign_in_portal, assign_many_in_portal])
