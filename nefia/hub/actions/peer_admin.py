@@ -142,7 +142,8 @@ class PeerAdmin:
         """Refuse what an owner label only seems to do. `labels` has the rules."""
         record = directory.records.get(command.public_key)
         old = directory.of_record(record) if record else None
-        has_label = command.owner or (old and old.owner)
+        sets_label = isinstance(command, AddTunnelPeerV4) and command.owner
+        has_label = sets_label or (old and old.owner)
         if not has_label or self._node.machine.remembers(request_id):
             return
         trial = self._group_change(command).trial()
