@@ -105,6 +105,8 @@ def test_the_configuration_files_lack_only_the_files_and_groups_that_they_name(r
     files = [YAML(typ="safe").load(b.text) for b in blocks(EXAMPLES[release]) if b.kind == "yaml"]
     of_other_files = {"scrape_configs", "default"}  # Prometheus's, and an access policy.
     ours = [each for each in files if isinstance(each, dict) and of_other_files.isdisjoint(each)]
+    # A Compose file has a mapping of services.
+    ours = [each for each in ours if not isinstance(each.get("services"), dict)]
     assert len(ours) > 5
     mistakes = []
     for values in ours:

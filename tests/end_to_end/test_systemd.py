@@ -193,7 +193,7 @@ def test_the_unit_fits_the_daemon(workdir: Path) -> None:
     unit = settings()
     assert unit["Type"] == "notify"
     assert unit["NotifyAccess"] == "main"
-    assert parse_duration(f"{unit['TimeoutStopSec']}s") > STOP_SECONDS
+    assert parse_duration(unit["TimeoutStopSec"].replace("min", "m")) > STOP_SECONDS
     assert int(unit["RestartPreventExitStatus"]) == EXIT_USAGE
     assert 'kill -HUP "$$MAINPID"' in unit["ExecReload"]
     assert "AF_NETLINK" in unit["RestrictAddressFamilies"]
