@@ -5,6 +5,15 @@
 It needs root, keepalived and WireGuard. Each product gets three hubs and a client in network
 namespaces of their own (`tests.disturbed`), and all run side by side. The tables go to stdout, and
 a line for each trial to stderr. Five trials of every event take about eight minutes.
+
+A client pings the virtual IP, and the hub through the tunnel, every 10 ms. The silence is the time
+from a lost ping to the next answer, summed over the trial. The VPN client is as helpless as an idle
+one: it starts no handshake for 15 s. Another host pings the virtual IP at the broadcast MAC, so two
+answers to one ping mean two owners.
+
+In a cut, the switch drops frames between the nodes, while clients still reach them all. In a stall,
+the loop device with a node's state completes no write, and nefia gets two changes a second. The
+last line says how long nefia waited for a CPU, which adds to every silence.
 """
 
 from __future__ import annotations
