@@ -118,5 +118,5 @@ def test_the_configuration_files_lack_only_the_files_and_groups_that_they_name(r
             load(workdir / "nefia.yaml", state_dir=str(workdir), environ={}, is_root=True)
         except InvalidConfiguration as error:
             mistakes += error.details["mistakes"]
-    missing = "is not a file|No such file|is not a group of this machine"
+    missing = "is not a file|No such file|is not a (group|user) of this machine"
     assert [each for each in mistakes if not re.search(missing, each)] == []

@@ -65,7 +65,8 @@ def test_clients_keep_their_files_and_their_restrictions(tmp_path, version):
         assert_reach(laptop, clients[0], version, PORTS)
 
         node.type("nefia person add tom")
-        for client in clients[1:4]:
+        # The one without an expiry comes first, or it would escape those of the others.
+        for client in reversed(clients[1:4]):
             before = node.call("tunnel_show", name=client.public_key)["peer"]
             node.type(f"nefia person assign tom {before['name']} --keep-key")
             after = node.call("tunnel_show", name=client.public_key)["peer"]
