@@ -19,6 +19,7 @@ CHECKED = {"check": ["true"]}
 def test_a_command_without_a_check_that_crashes_after_some_seconds_fails_the_push(workdir):
     with machines(workdir, 1) as (_, [leader]):
         leader.found([shop_of(leader, on_failure="retry")])
+        at_leisure(leader.runs_services, "the first version runs")
         script(leader, "web", "sleep 4; echo No module named stripe; exit 1")
         said = leader.refused(*PUSH)
         assert "No module named stripe" in said

@@ -71,7 +71,7 @@ def test_no_planned_move_runs_the_old_script(workdir):
         first.write("src/importer.py", edited)
         for move in ("transfer-leader", "transfer-leader --to node-2", "drain node-1"):
             assert "another version of" in second.refused("cluster", *move.split())
-        assert "another version of" in first.refused("cluster", "remove-peer", "node-1")
+        assert "another version of" in first.refused("cluster", "remove-peer", "node-1", "--yes")
         assert "would take over" in first.refused("drill", "--kind", "kill", "--yes")
         assert first.runs_services()
 
