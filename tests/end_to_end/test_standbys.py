@@ -28,7 +28,8 @@ def test_the_leader_warns_of_a_standby_in_another_network(workdir) -> None:
         assert leader.cli("cluster", "status", "--check").returncode == 0
         standby.host.shell("ip address flush dev eth0")
         standby.host.shell("ip address add 198.51.100.2/24 dev eth0")
-        until(lambda: len(leader.status().get("warnings", ())) == 3, "three warnings", 60)
+        codes = ("virtual_ip_on_other_link", "virtual_ip_needs_route", "no_virtual_ip_interface")
+        until(lambda: all(each in str(leader.status()) for each in codes), "status has all", 60)
         checked = leader.cli("cluster", "status", "--check")
         assert checked.returncode == EXIT_DEGRADED
         for words in (
