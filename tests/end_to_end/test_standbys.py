@@ -28,9 +28,15 @@ def test_the_leader_warns_of_a_standby_in_another_network(workdir) -> None:
         assert leader.cli("cluster", "status", "--check").returncode == 0
         standby.host.shell("ip address flush dev eth0")
         standby.host.shell("ip address add 198.51.100.2/24 dev eth0")
-        codes = ("virtual_ip_on_other_link", "virtual_ip_needs_route", "no_virtual_ip_interface")
-        until(lambda: all(each in str(leader.status()) for each in codes), "status has all", 60)
-        checked = leader.cli("cluster", "status", "--check")
+        check = ("cluster", "status", "--check")
+        codes = ("no_standby_ready", "virtual_ip_on_other_link", "no_virtual_ip_interface")
+
+        def has_all_codes() -> bool:
+            said = leader.cli(*check).stderr
+            return all(code in said for code in codes)
+
+        until(has_all_codes, "the check names each", 60)
+        checked = leader.cli(*check)
         assert checked.returncode == EXIT_DEGRADED
         for words in (
             f"degraded: no other node is ready to take over ({there}: no interface is in",
