@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 
 from attrs import frozen
 
+from nefia.base.errors import InvalidConfiguration
 from nefia.config.kinds import kind_of
 from nefia.config.schema.services import ServiceConfig
 
@@ -41,9 +43,17 @@ def places_by_service(
 
 
 def local_data_of(services: Iterable[ServiceConfig]) -> dict[str, list[str]]:
-    """Return the `accept_local_data` of each service that has any."""
-    found = {each.name: [*each.declared.accept_local_data] for each in services}
+    """Return the directories in `accept_local_data` of each service that has any. Blocks."""
+    found = {each.name: [*_local_directories(each)] for each in services}
     return {name: paths for name, paths in found.items() if paths}
+
+
+def _local_directories(service: ServiceConfig) -> Iterator[str]:
+    for name in service.declared.accept_local_data:
+        # An anonymous volume has no directory that another service could have declared.
+        with suppress(InvalidConfiguration):
+            if path := kind_of(service).data_directory(name, False):
+                yield path
 
 
 def layout_of(places: Mapping[str, Iterable[Place]]) -> dict[str, list[str]]:

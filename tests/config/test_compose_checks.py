@@ -18,6 +18,7 @@ from nefia.config.compose import checks, engine, lacks, local_data
 from nefia.config.compose import project as projects
 from nefia.config.compose.keys import PART_KEYS
 from nefia.config.compose.project import Build, Mount, Network, Part, Project
+from nefia.config.data_places import local_data_of
 from nefia.config.kinds import missing_keys
 from nefia.config.schema.service_base import Origin
 from tests.config.projects import SHOP
@@ -260,6 +261,16 @@ def test_declared_data_has_a_directory(said, compose, docker, web, key, name, di
     assert said(web, {"volumes": VOLUMES}, **{key: (name,)}) == ""
     service = evolve(compose.service, **{key: (name,)})
     assert local_data.directory_of(service, name, creates=False) == directory
+
+
+def test_local_data_is_compared_by_its_directory(said, compose, docker):
+    docker["/info"]["DockerRootDir"] = "/docker"
+    names = ("rows", "web:/cache", "share", "/srv/db/")
+    said(volume("rows"), {"volumes": VOLUMES})
+    service = evolve(compose.service, accept_local_data=names)
+    assert local_data_of([service]) == {
+        service.name: ["/docker/volumes/shop_rows/_data", "/srv/db"]
+    }
 
 
 @pytest.mark.parametrize(

@@ -63,6 +63,9 @@ class Directories:
     async def places_of(self, service):
         return places_of([service])
 
+    async def local_data_of(self, service):
+        return local_data_of([service]).get(service.name, [])
+
     async def has_mark(self, place, token):
         await trio.sleep(0.001)
         return (place.is_shared, token) in self.at(place.path).tokens

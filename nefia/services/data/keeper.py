@@ -24,7 +24,7 @@ from nefia.api.remarks.data import (
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NefiaError
 from nefia.config import ServiceConfig
-from nefia.config.data_places import Place, has_places, layout_of, local_data_of
+from nefia.config.data_places import Place, has_places, layout_of
 from nefia.config.kinds import kind_of
 from nefia.node.node import Node
 from nefia.node.placement.member_health import ROLE
@@ -52,12 +52,15 @@ class DataKeeper(DataSource):
         """The services of the kinds that can have `data` or `shared_data`."""
         self._places: dict[str, list[Place]] = {}
         """Their directories, once known. For a project, Compose has to be asked."""
+        self._local: dict[str, list[str]] = {}
+        """The directories in each service's `accept_local_data`, known with its places."""
         self._refusals: dict[str, DataFault] = {}
         """Why the last start of a service was refused, for as long as that holds."""
 
     def configure(self, services: Sequence[ServiceConfig]) -> None:
         self._services = {each.name: each for each in services if each.may_declare_data}
         self._places = {}
+        self._local = {}
         self._refusals = {}
 
     def record_of(self, path: str) -> DataRecord | None:
@@ -69,9 +72,10 @@ class DataKeeper(DataSource):
 
     async def _places_of(self, name: str, *, afresh: bool = False) -> list[Place]:
         """A project's files may name another volume by now, so a start has to ask `afresh`."""
-        places = self._places  # A reload replaces it.
-        if name in self._services and (afresh or name not in places):
-            places[name] = await self.disk.places_of(self._services[name])
+        places, local = self._places, self._local  # A reload replaces them.
+        if (service := self._services.get(name)) and (afresh or name not in places):
+            local[name] = await self.disk.local_data_of(service)
+            places[name] = await self.disk.places_of(service)
         return places.get(name, [])
 
     # The start.
@@ -119,8 +123,8 @@ class DataKeeper(DataSource):
         return {name: [*uses.get(name, ())] for name in self._services} | layout_of(self._places)
 
     def _left(self, name: str) -> DataLeft | None:
-        local = local_data_of(self._services.values())
-        left = left_behind(self._node.machine.service_lease, self._layout(), local).get(name, {})
+        lease = self._node.machine.service_lease
+        left = left_behind(lease, self._layout(), self._local).get(name, {})
         return DataLeft(name, *min(left.items())) if left else None
 
     async def _fault_of(self, name: str, place: Place) -> DataFault | None:
