@@ -166,9 +166,7 @@ def _shut_out(visit: Visit, leaver: api.PersonDetail, done: str) -> Response:
 
 
 def _left_open(visit: Visit, detail: api.PersonDetail, notice: str) -> Response:
-    if not detail.in_effect:
-        notice += f" {words.NOT_IN_EFFECT}"
-    return visit.site.redirect(_url(detail.person), notice, "bad")
+    return visit.done(_url(detail.person), notice, in_effect=detail.in_effect, is_whole=False)
 
 
 def _done(visit: Visit, detail: api.PersonDetail, done: str) -> Response:

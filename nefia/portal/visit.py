@@ -75,12 +75,22 @@ class Visit:
         return (await self.change(api.PortalForm(self.secret))).is_repeat
 
     def done(
-        self, to: str, notice: str, *, in_effect: bool, warnings: Sequence[str] = ()
+        self,
+        to: str,
+        notice: str,
+        *,
+        in_effect: bool,
+        warnings: Sequence[str] = (),
+        is_whole: bool = True,
     ) -> Response:
+        """Report a change. Unless it `is_whole`, it has missed its aim and shows as a failure."""
         said = [*warnings[:MAX_WARNINGS]]
         if not in_effect:
             said.append(NOT_IN_EFFECT)
-        return self.site.redirect(to, " ".join((notice, *said)), "warn" if said else "good")
+        text = " ".join((notice, *said))
+        if not is_whole:
+            return self.site.redirect(to, text, "bad")
+        return self.site.redirect(to, text, "warn" if said else "good")
 
     def editor(self, **stored: str | None) -> Form:
         """Return the fields of a form that edits these values, and remembers them for `edits`."""

@@ -209,6 +209,22 @@ async def test_a_team_is_dissolved(web, admin):
     assert history.text.count("pc of Ann, mac of Ben") == 1
 
 
+async def test_a_move_that_leaves_a_labelled_device_is_no_success(web, admin):
+    await add(web, "tablet", owner="Ann", group="staff")
+    await add(web, "bens-phone")
+    await add(web, "scanner")
+    staff = await admin.open("/group?name=staff")
+    everybody = {each.attrs["name"]: "yes" for each in staff.all("input", type="checkbox")}
+    question = await admin.press(staff, "Move", group="guests", **everybody)
+
+    moved = await admin.press(question, "Confirm")
+
+    notice = moved.one("p", role="status")
+    assert "which only bear their names: bens-phone, tablet." in notice.text
+    assert notice.attrs["class"] == "notice bad"
+    assert [await group_of(web, each) for each in ("pc", "tablet")] == ["guests", "staff"]
+
+
 async def test_nobody_moves_if_one_of_them_cannot(web, admin):
     await web.office.tunnel("set", name="mac", allowed_ips=["10.77.0.20", "192.168.9.0/24"])
     staff = await admin.open("/group?name=staff")

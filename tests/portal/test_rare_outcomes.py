@@ -1,5 +1,6 @@
 """What the portal says when a change has worked only in part."""
 
+from functools import partial
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
@@ -8,6 +9,7 @@ import pytest
 from nefia.api.hub.guests import Guest, GuestResult
 from nefia.base.errors import Conflict, NoLeader
 from nefia.portal import invite_many, people, reissue, words
+from nefia.portal.visit import Visit
 
 
 def test_a_guest_whose_link_has_ended_was_still_invited():
@@ -28,6 +30,7 @@ def test_a_suspension_that_leaves_a_device_says_whether_the_rest_is_in_effect(
 ):
     monkeypatch.setattr(people, "_url", Mock())
     visit = Mock()
+    visit.done = partial(Visit.done, visit)
     people._shut_out(visit, Mock(left_open=["laptop"], in_effect=in_effect), "Done.")
     _, notice, mood = visit.site.redirect.call_args.args
     assert (notice.startswith("Access has not ended."), mood) == (True, "bad")

@@ -349,7 +349,7 @@ class PersonAdmin:
         admitted = await self._hubs.in_thread(lambda: roster.admitted_by(who))
         same_owner = await self._hubs.in_thread(lambda: roster.with_same_owner(person))
         disabled = self._node.machine.tunnels.disabled.records
-        left_open = await self._hubs.in_thread(lambda: labels.left_open(person, roster, disabled))
+        left_open = await self._hubs.in_thread(lambda: labels.left_open([person], roster, disabled))
         return api.PersonDetail(
             person=roster.shown(person, len(devices)),
             devices=devices,

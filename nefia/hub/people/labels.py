@@ -10,7 +10,7 @@ limits Gina is never refused, and its answer lists the devices that it leaves op
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator
+from collections.abc import Container, Iterable, Iterator
 
 from nefia.base.errors import Conflict
 from nefia.base.text import listed
@@ -47,7 +47,7 @@ def require_same_owner(peer: KnownPeer, label: str) -> None:
 def people_named(label: str, roster: Roster) -> list[Person]:
     """Return whom an owner label or a device's name may stand for. Call it in a thread."""
     exact = [each for each in roster.everybody if label.casefold() in _names_of(each)]
-    return exact or [each for each in roster.everybody if _may_name(label, each)]
+    return exact or [each for each in roster.everybody if _may_name(label, _names_of(each))]
 
 
 def require_no_escape(
@@ -68,13 +68,14 @@ def require_no_escape(
         )
 
 
-def left_open(person: Person, roster: Roster, disabled: Container[str]) -> list[str]:
+def left_open(people: Iterable[Person], roster: Roster, disabled: Container[str]) -> list[str]:
     """Return the devices that bear a person's name, but escape their limits. Use a thread."""
-    if not _escapes("", 0, person, roster.now):
-        return []  # The person has no limit.
-    bearing = _working_under_name_of(person, roster, disabled)
+    limited = [each for each in people if _escapes("", 0, each, roster.now)]
+    if not limited:
+        return []
+    bearing = _working_under_names_of(limited, roster, disabled)
     return sorted(
-        name for name, it in bearing if _escapes(it.group, it.expires_ms, person, roster.now)
+        {name for who, name, it in bearing if _escapes(it.group, it.expires_ms, who, roster.now)}
     )
 
 
@@ -83,7 +84,7 @@ def require_none_left(person: Person, roster: Roster, disabled: Container[str]) 
 
     Afterwards, no page or command would show that the device may be a leaver's.
     """
-    if names := sorted(name for name, _ in _working_under_name_of(person, roster, disabled)):
+    if names := sorted(name for _, name, _ in _working_under_names_of([person], roster, disabled)):
         raise Conflict(
             f"these devices may be {person.name}'s, and would go on working: {listed(names)}",
             changed=False,
@@ -101,12 +102,12 @@ def _escapes(group: str, expires_ms: int, person: Person, now: int) -> bool:
     return person.group not in ("", group)
 
 
-def _working_under_name_of(
-    person: Person, roster: Roster, disabled: Container[str]
-) -> Iterator[tuple[str, rule.Terms]]:
-    """Yield the working devices that are not the person's, but whose owner or name suggests so."""
-    names = _names_of(person)
-    names_of_others = {name for each in roster.everybody for name in _names_of(each)} - names
+def _working_under_names_of(
+    people: Iterable[Person], roster: Roster, disabled: Container[str]
+) -> Iterator[tuple[Person, str, rule.Terms]]:
+    """Yield the working devices that are not a person's, but whose owner or name suggests so."""
+    names_by_person = {each: _names_of(each) for each in people}
+    known_names = {name for each in roster.everybody for name in _names_of(each)}
     for place, peer in roster.index.peers.items():
         profile = roster.profiles.get(place) or PeerProfile(*place)
         terms = rule.terms(peer, profile, roster.records, roster.now)
@@ -114,20 +115,18 @@ def _working_under_name_of(
         if terms.state is not PeerState.ACTIVE or is_barred:
             continue
         holder = person_name(profile, roster.records)
-        if profile.identity == person.identity or holder.casefold() in names:
-            continue
         owner = profile.owner.casefold()
         # A guest who is named after the device may be a second entry for the same human.
-        if holder and holder != peer.name:
-            bears_name = owner in names
-        else:
-            bears_name = owner not in names_of_others and _may_name(owner or peer.name, person)
-        if bears_name:
-            yield peer.name, terms
+        is_certain = (holder and holder != peer.name) or owner in known_names
+        for person, names in names_by_person.items():
+            bears_name = owner in names if is_certain else _may_name(owner or peer.name, names)
+            is_theirs = profile.identity == person.identity or holder.casefold() in names
+            if bears_name and not is_theirs:
+                yield person, peer.name, terms
 
 
-def _may_name(label: str, person: Person) -> bool:
-    return any(may_be_one(label, name) for name in _names_of(person))
+def _may_name(label: str, names: Iterable[str]) -> bool:
+    return any(may_be_one(label, name) for name in names)
 
 
 def _names_of(person: Person) -> set[str]:

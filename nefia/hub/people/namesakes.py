@@ -85,6 +85,7 @@ def _texts_of(person: Person) -> set[str]:
     return {person.subject, person.name, *person.former_names}
 
 
+@lru_cache(maxsize=1024)
 def _spelling(text: str) -> str:
     """A list makes the subject Tom-OHara from Tom O'Hara. In an address, every sign counts."""
     folded = unicodedata.normalize("NFKC", text).casefold()
