@@ -22,6 +22,8 @@ services:
     depends_on:
       debug: {condition: service_started, required: false}
       mail: {condition: service_started}
+      migrate: {condition: service_completed_successfully}
+  migrate: {image: shop, command: sleep 0}
   debug: {image: absent, profiles: [debug]}
   mail: {image: shop, command: serve, profiles: [mail]}
 secrets:
@@ -113,7 +115,9 @@ def test_a_stop_is_graceful_without_the_files_and_without_a_container(site):
     """Given no file, Compose before 2.27 stops nothing if a dependency has no container."""
     leader = settled(site, "shop")
     leader.type("mv /srv/shop /srv/away")
-    leader.type("docker rm --force shop-mail-1 && nefia service stop shop")
+    leader.type("docker rm shop-migrate-1 && nefia service stop shop")
     for container in ("shop-web-1", "shop-cache-1"):
         assert "stops in order" in leader.type(f"docker logs {container}")
+    # If `stop` fails, `up` may still end the containers in order, so only the log tells.
+    assert "could not find" not in leader.ok("service", "logs", "shop")
     assert not list(leader.root.glob("run/nefia-units/*.yaml"))
