@@ -106,6 +106,7 @@ Reason: TypeAlias = Literal[
     "only_a_label",
     "other_hands",
     "bears_name",
+    "leavers_name",
     "routed",
     "shared",
     "in_file",
@@ -161,6 +162,10 @@ REFUSALS: dict[Reason, tuple[type[errors.NefiaError], str]] = {
     "only_a_label": (errors.Conflict, "An owner is only a label. Give the device to a person."),
     "other_hands": (errors.Conflict, "A new name does not end the former user's file."),
     "bears_name": (errors.Conflict, "A device with this person's name still works."),
+    "leavers_name": (
+        errors.Conflict,
+        "This device is named after a leaver. Remove it, or give it to its real user.",
+    ),
     "routed": (errors.Permission, "Networks are routed to this peer. Use the command line."),
     "shared": (errors.Permission, "Another tunnel has this peer too. Use the command line."),
     "in_file": (errors.Conflict, "This peer is in the tunnel's file, which holds no settings."),

@@ -20,8 +20,8 @@ from nefia.hub.actions.person_admin import PersonAdmin
 from nefia.hub.actions.together import Plan
 from nefia.hub.actions.visit import Visit, check, check_settings
 from nefia.hub.peers.peer_settings import duration_ms, require_unbound
-from nefia.hub.people import comparison, namesakes
-from nefia.hub.people.listing import find_person, known_people
+from nefia.hub.people import comparison, labels, namesakes
+from nefia.hub.people.listing import Roster, find_person, known_people
 from nefia.hub.people.namesakes import KnownPeople
 from nefia.state.commands import ChangePerson, Step
 from nefia.state.records import Grant, GrantKind, Identity, Person
@@ -46,6 +46,8 @@ class Inviting:
             else:
                 person = await find_person(self._hubs, request.person)
             change = await self._checked_change(visit, request, person)
+            if not request.new_person and (change.group or change.lifetime_ms):
+                await self._require_none_open(changed(person, change, self._hubs.now()))
             asked = grants.TunnelInvite(
                 request.name, request.valid, request.expires, person.name, request.group
             )
@@ -60,6 +62,11 @@ class Inviting:
                 first=[change] if request.new_person or _decides(change) else [],
                 attempt=visit.attempt,
             )
+
+    async def _require_none_open(self, person: Person) -> None:
+        roster = Roster.of(self._hubs)
+        disabled = self._hubs.node.machine.tunnels.disabled.records
+        await self._hubs.in_thread(lambda: labels.require_none_open(person, roster, disabled))
 
     @performs(guests.PortalInviteMany)
     async def portal_invite_many(self, request: guests.PortalInviteMany) -> guests.InvitedMany:

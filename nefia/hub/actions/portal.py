@@ -24,7 +24,9 @@ from nefia.hub.actions.provider import name_of
 from nefia.hub.actions.rechecks import Rechecks
 from nefia.hub.actions.visit import Visit, active_peer, check
 from nefia.hub.peers.lost_keys import is_placeholder
+from nefia.hub.people import comparison, labels
 from nefia.hub.people.left_behind import left_behind
+from nefia.hub.people.listing import Roster
 from nefia.state.commands import RenewDevices, RevokeGrants
 from nefia.state.records import Grant, GrantKind, Identity
 from nefia.state.tunnels import rule, validation
@@ -76,8 +78,17 @@ class PortalActions:
         async with self._gate.visit(request, *INVITATIONS) as visit:
             if visit.grant.replaces:
                 return await visit.replace_file(request.public_key, request.retry_secret)
+            if visit.grant.kind is GrantKind.INVITATION and await self._would_escape(visit.grant):
+                raise refusal("bad_link")
             asked = with_lifetime(_invited(visit.grant, request.public_key), visit)
             return await visit.add(asked, request.retry_secret)
+
+    async def _would_escape(self, invitation: Grant) -> bool:
+        if invitation.invitee or not invitation.owner:
+            return False
+        group = comparison.group_of(invitation, self._node.machine.tunnels)
+        roster = Roster.of(self._hubs)
+        return await self._hubs.in_thread(lambda: labels.would_escape(invitation, group, roster))
 
     # Signing in and out.
 

@@ -75,20 +75,26 @@ def require_expiry(device: TunnelPeer, person: Person, roster: Roster) -> None:
 
     Call it in a thread.
     """
-    if device.expires_ms or person.expires_ms or rule.standing(person, roster.now) != "active":
+    if device.expires_ms or rule.standing(person, roster.now) != "active":
         return
-    owned = roster.index.by_person.get(person.identity, ())
-    others = [(peer, profile) for peer, profile in owned if peer.service == device.service]
-    if others and all(_has_own_expiry(*each) for each in others):
-        names = listed(sorted(peer.name for peer, _ in others))
+    if others := all_expiring(device.service, person, roster):
         raise Conflict(
-            f"the other devices of {person.name} ({names}) have an expiry, which would not bind "
-            f"{device.name}",
+            f"the other devices of {person.name} ({listed(others)}) have an expiry, which would "
+            f"not bind {device.name}",
             changed=False,
             hint="first give it one, as with nefia tunnel set DEVICE --expires 30d, or give the "
             "person one",
             reason="needs_expiry",
         )
+
+
+def all_expiring(service: str, person: Person, roster: Roster) -> list[str]:
+    """Return the person's devices, if the person has no last day but each of these has one."""
+    owned = roster.index.by_person.get(person.identity, ())
+    devices = [(peer, profile) for peer, profile in owned if peer.service == service]
+    if person.expires_ms or not all(_has_own_expiry(*each) for each in devices):
+        return []
+    return sorted(peer.name for peer, _ in devices)
 
 
 def is_restricted(device: TunnelPeer, tunnels: Tunnels) -> bool:

@@ -16,9 +16,10 @@ from nefia.base.errors import Conflict
 from nefia.base.text import listed
 from nefia.hub.peers.known_peer import KnownPeer, person_name
 from nefia.hub.peers.lost_keys import is_placeholder
+from nefia.hub.people import comparison
 from nefia.hub.people.listing import Roster
-from nefia.hub.people.namesakes import described, may_be_one
-from nefia.state.records import PeerProfile, PeerState, Person
+from nefia.hub.people.namesakes import described, may_abridge, may_be_one
+from nefia.state.records import Grant, PeerProfile, PeerState, Person
 from nefia.state.tunnels import rule
 from nefia.state.tunnels.peers import Tunnels
 
@@ -26,9 +27,9 @@ from nefia.state.tunnels.peers import Tunnels
 def require_same_hands(former: str, new: str, device: str) -> None:
     """Raise Conflict if the name `new` stands for somebody else than `former`, or for nobody."""
     if not may_be_one(former, new):
+        user = "its former user" if former == device else former
         raise Conflict(
-            f"{former} may have a copy of the file of {device}, which a change of name does not "
-            "end",
+            f"{user} may have a copy of the file of {device}, which a change of name does not end",
             changed=False,
             hint="hand it on with nefia person assign WHO DEVICE --end-key; or, if nobody but its "
             "present user has its key, repeat this with --keep-key",
@@ -51,13 +52,16 @@ def people_named(label: str, roster: Roster) -> list[Person]:
 
 
 def require_no_escape(
-    peer: KnownPeer, service: str, person: Person, tunnels: Tunnels, now: int
+    peer: KnownPeer, service: str, person: Person, tunnels: Tunnels, roster: Roster
 ) -> None:
     """Raise Conflict if a device of nobody would escape the limits of the person on its label."""
+    now = roster.now
     whose = service, person.identity
-    # A contractor's group may be set only on his laptop, and then binds his next device too.
+    # A contractor's group or expiry may be set only on his laptop. It binds his next device too.
     needs_group = tunnels.needs_group(*whose) or tunnels.had_narrower_group(*whose)
-    if _escapes(peer.group, peer.expires_ms, person, now) or (needs_group and not peer.group):
+    lacks_group = needs_group and not peer.group
+    lacks_expiry = not peer.expires_ms and comparison.all_expiring(service, person, roster)
+    if _escapes(peer.group, peer.expires_ms, person, now) or lacks_group or lacks_expiry:
         raise Conflict(
             f"an owner is only a label, so the group, last day and suspension of "
             f"{described(person, now)} would not bind {peer.name}",
@@ -66,6 +70,31 @@ def require_no_escape(
             "first add it without an owner",
             reason="only_a_label",
         )
+
+
+def require_no_leavers_name(device: str, roster: Roster) -> None:
+    """Refuse to readmit a device of nobody that is named after a leaver. Call it in a thread."""
+    for person in people_named(device, roster):
+        if rule.standing(person, roster.now) != "active":
+            raise Conflict(
+                f"{device} may be a device of {described(person, roster.now)}, and would work "
+                "again",
+                changed=False,
+                hint="remove it, or give it to its real user with nefia person assign",
+                reason="leavers_name",
+            )
+
+
+def would_escape(invitation: Grant, group: str, roster: Roster) -> bool:
+    """Tell whether a new guest's device escapes the person on its label. Call it in a thread.
+
+    That person may have been added, and limited, while the invitation was open.
+    """
+    expires_ms = invitation.lifetime_ms and roster.now + invitation.lifetime_ms
+    others = (
+        it for it in people_named(invitation.owner, roster) if it.identity != invitation.holder
+    )
+    return any(_escapes(group, expires_ms, each, roster.now) for each in others)
 
 
 def left_open(people: Iterable[Person], roster: Roster, disabled: Container[str]) -> list[str]:
@@ -77,6 +106,21 @@ def left_open(people: Iterable[Person], roster: Roster, disabled: Container[str]
     return sorted(
         {name for who, name, it in bearing if _escapes(it.group, it.expires_ms, who, roster.now)}
     )
+
+
+def require_none_open(person: Person, roster: Roster, disabled: Container[str]) -> None:
+    """Refuse an invitation whose limits for `person` a device would escape. Call it in a thread.
+
+    Its page shows a link, beside which nobody would notice those devices.
+    """
+    if names := left_open([person], roster, disabled):
+        raise Conflict(
+            f"these devices may be {person.name}'s, and would escape that group or last day: "
+            f"{listed(names)}",
+            changed=False,
+            hint="first remove each, or give it to its real user",
+            reason="bears_name",
+        )
 
 
 def require_none_left(person: Person, roster: Roster, disabled: Container[str]) -> None:
@@ -126,7 +170,7 @@ def _working_under_names_of(
 
 
 def _may_name(label: str, names: Iterable[str]) -> bool:
-    return any(may_be_one(label, name) for name in names)
+    return any(may_be_one(label, name) or may_abridge(label, name) for name in names)
 
 
 def _names_of(person: Person) -> set[str]:

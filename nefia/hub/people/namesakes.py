@@ -13,6 +13,7 @@ import unicodedata
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Mapping
 from functools import lru_cache
+from itertools import permutations
 from string import digits
 from typing import NamedTuple
 
@@ -147,6 +148,25 @@ def _telling_words(text: str) -> frozenset[str]:
         return frozenset()
     marks = [each for each in _own_words(text) if each.isdigit() or len(each) == 1]
     return frozenset([*map(_stem, personal), *marks])
+
+
+def may_abridge(label: str, name: str) -> bool:
+    """Return whether a label may be a login made from a name, as ynix is from Yara Nix."""
+    return not _logins_of(name).isdisjoint(_logins_in(label))
+
+
+@lru_cache(maxsize=1024)
+def _logins_of(name: str) -> frozenset[str]:
+    pairs = permutations(_personal_words(name), 2)
+    return frozenset(each for one, other in pairs for each in (one + other, one[0] + other))
+
+
+@lru_cache(maxsize=1024)
+def _logins_in(label: str) -> frozenset[str]:
+    """An initial may stand apart, as in Y. Nix."""
+    words = _own_words(label)
+    initials = [each for each in words if len(each) == 1]
+    return frozenset([*words, *(initial + word for initial in initials for word in words)])
 
 
 def possible_owners(labels: Iterable[str], people: Mapping[Person, Iterable[str]]) -> list[Person]:

@@ -9,7 +9,7 @@ import trio
 
 from nefia.base.errors import Conflict
 from nefia.hub.actions.rule_admin import RuleAdmin
-from nefia.hub.people.namesakes import may_be_one
+from nefia.hub.people.namesakes import may_abridge, may_be_one
 from tests.hub.actions.office import new_key, refused, restrict
 from tests.hub.actions.payroll_policy import POLICY
 from tests.hub.actions.restoring import access
@@ -38,6 +38,21 @@ async def add(office, name, **settings):
 )
 def test_which_names_may_be_one_human(label, other, is_one):
     assert may_be_one(label, other) == may_be_one(other, label) == is_one
+
+
+@pytest.mark.parametrize(
+    ("label", "name", "is_one"),
+    [
+        ("y.nix@example.com", "Yara Nix", True),
+        ("Y. Nix", "Yara Nix", True),
+        ("ynix", "yara.nix@example.com", True),
+        ("yaranix-laptop", "Yara Nix", True),
+        ("T. Nix", "Yara Nix", False),
+        ("Visitor 1", "Visitor 10", False),
+    ],
+)
+def test_which_labels_are_a_login(label, name, is_one):
+    assert may_abridge(label, name) == is_one
 
 
 async def by_command(office, action, **params):
@@ -87,7 +102,7 @@ async def test_the_advised_handover_leaves_nothing_of_the_former_owner(office):
 async def test_a_guests_device_is_not_handed_on_by_a_label(office):
     await (await office.invite("tim")).use()
 
-    with pytest.raises(Conflict, match="tim may have a copy"):
+    with pytest.raises(Conflict, match="its former user may have a copy"):
         await office.tunnel("set", name="tim", owner="Uwe")
     await office.tunnel("set", name="tim", owner="Tim Roe")
     await office.tunnel("set", name="tim", unset=["owner"])
@@ -98,7 +113,7 @@ async def test_an_expired_device_is_renewed_in_one_step_but_not_under_another_na
     key = await add(office, "tim", expires="1s")
     await trio.sleep(2)
 
-    with refused("other_hands"):
+    with pytest.raises(Conflict, match="its former user may have a copy of the file of tim,"):
         await door(office, "rename", name="tim", new_name="uwe")
     await door(office, "rename", name="tim", new_name="tim-old")
     await door(office, "rename", name="tim-old", new_name="timothy", keep_key=True)
@@ -304,3 +319,61 @@ async def test_a_leavers_group_opens_no_guarded_address_by_itself(
     await door(office, drop_group=not chosen)
 
     assert (await office.peer("laptop"))["group"] == (chosen or "(lost)")
+
+
+async def test_a_removal_finds_the_leavers_login(office):
+    await office.ask("person_add", name="Yara Nix")
+    await add(office, "pc", owner="ynix@example.com")
+    assert list((await office.ask("person_remove", who="Yara Nix"))["left_open"]) == ["pc"]
+
+
+async def test_an_invitation_sets_no_group_that_a_labelled_device_escapes(office):
+    cleo = (await office.ask("person_add", name="Cleo"))["person"]["id"]
+    await add(office, "pc", owner="Cleo")
+    ada = await office.admin()
+
+    with refused("bears_name"):
+        await ada("invite_person", name="phone", person=cleo, person_group="guests")
+    assert not (await office.ask("person_show", who=cleo))["person"]["group"]
+
+    await office.ask("person_assign", service="wg0", name="pc", who=cleo)
+    await ada("invite_person", name="phone", person=cleo, person_group="guests")
+
+
+async def test_a_label_does_not_outlast_the_expiry_of_the_persons_devices(office):
+    await office.ask("person_add", name="Zoe")
+    await add(office, "laptop", expires="7d")
+    await office.ask("person_assign", service="wg0", name="laptop", who="Zoe")
+
+    with refused("only_a_label"):
+        await add(office, "pc", owner="Zoe")
+    await add(office, "pc", owner="Zoe", expires="7d")
+
+
+async def test_a_link_with_a_leavers_label_stops_working(office):
+    link = await office.invite("pc-7", owner="Bob Hart")
+    await office.ask("person_add", name="Bob Hart")
+    await office.ask("person_suspend", who="Bob Hart")
+
+    with refused("bad_link"):
+        await link.use()
+
+    await office.ask("person_resume", who="Bob Hart")
+    await link.use(key := new_key())
+    assert key in access(office)
+
+
+@DOORS
+async def test_a_device_that_is_named_after_a_leaver_is_not_readmitted(office, door):
+    await office.ask("person_add", name="Tim Cole")
+    keys = [await add(office, "tims-phone"), await add(office, "tims-pc", expires="1s")]
+    await office.tunnel("disable", name="tims-phone")
+    await trio.sleep(2)
+    assert not (await office.ask("person_remove", who="Tim Cole"))["left_open"]
+
+    with refused("leavers_name"):
+        await door(office, "enable", name="tims-phone")
+    with refused("leavers_name"):
+        await door(office, "set", name="tims-pc", expires="7d")
+
+    assert not any(key in access(office) for key in keys)
