@@ -414,6 +414,8 @@ class Lifecycles:
             if _own_limit(step):
                 service.deadline = self._out.now + service.spec.start_timeout
             self._renew(service)
+        if isinstance(step, Run) and step.exit_seconds and not failed:
+            service.deadline = min(service.deadline, self._out.now + step.exit_seconds)
         self._advance(service)
 
     def _ready(self, service: Lifecycle) -> None:

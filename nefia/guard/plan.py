@@ -41,6 +41,8 @@ class Run:
     """The operator has written it, and may not know that it runs in the guard's sandbox."""
     seconds: float | None = None
     """The time limit of a step of the start that has its own. `start_timeout` begins after it."""
+    exit_seconds: float | None = None
+    """Once this step of the stop has succeeded, the processes have only this long to exit."""
 
 
 @frozen

@@ -93,6 +93,20 @@ def test_a_stop_that_takes_too_long_is_logged_alike_whoever_ends_it(machine, is_
     assert logged == ["stop_took_too_long"]
 
 
+@pytest.mark.parametrize("failed", [False, True])
+def test_after_a_stop_step_that_has_succeeded_the_processes_get_little_time(machine, failed):
+    plan = Plan(main=("up",), stop=(Run(("stop",), may_fail=True, exit_seconds=0.5),))
+    machine.executed(0.0, started(machine, plan))
+    machine.stop(0.0, 3, "app", "planned")
+    [step] = [each for each in machine.take() if isinstance(each, Spawn)]
+
+    machine.done(0.1, step.number, failed=failed, detail="")
+    machine.tick(0.7)
+
+    logged = [each.event for each in machine.take() if isinstance(each, LogEvent)]
+    assert ("stop_took_too_long" in logged) != failed
+
+
 def test_a_stop_that_is_fenced_early_has_not_taken_too_long(machine):
     machine.executed(0.0, started(machine))
     machine.stop(0.0, 3, "app", "planned")

@@ -2,6 +2,7 @@
 
 import json
 import random
+import subprocess
 import zlib
 
 import pytest
@@ -69,6 +70,16 @@ def test_only_a_worker_has_its_whole_stop_timeout_also_at_a_shutdown(service, st
     start = start_of(service, {"stop_grace_period": "3s"})
     assert plan_of(service, start).stop[-1].argv[-len(stop) :] == stop
     assert started_part(start)["stop_grace_period"] == grace
+
+
+@pytest.mark.parametrize(("failures", "calls", "code"), [(0, 1, 0), (1, 2, 0), (2, 2, 1)])
+def test_a_stop_that_fails_is_tried_once_more(tmp_path, failures, calls, code):
+    docker = tmp_path / "docker"
+    docker.write_text(f'#!/bin/sh\necho >> calls; [ "$(wc -l < calls)" -gt {failures} ]\n')
+    docker.chmod(0o755)
+    stop = plan_of(SHOP, start_of(SHOP, {})).stop[-1].argv
+    done = subprocess.run(stop, cwd=tmp_path, env={"PATH": f"{tmp_path}:/usr/bin:/bin"})
+    assert (len((tmp_path / "calls").read_text()), done.returncode) == (calls, code)
 
 
 def test_at_a_shutdown_docker_stops_after_the_project():

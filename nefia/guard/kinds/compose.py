@@ -22,6 +22,10 @@ from nefia.guard.kinds import systemd
 from nefia.guard.plan import Do, Plan, Run
 
 ENGINE_UNITS = ("docker.service", "containerd.service")
+TWICE = ("sh", "-c", '"$@" || "$@"', "sh")
+"""A stop fails if Docker is just restarting a container, such as one that has lost its database."""
+EXIT_SECONDS = 5.0
+"""`up` sometimes hangs after all containers have stopped. It only has their last lines to print."""
 
 
 def plan_of(config: ComposeConfig, project: ProjectFacts) -> Plan:
@@ -45,7 +49,12 @@ def plan_of(config: ComposeConfig, project: ProjectFacts) -> Plan:
         stop=(
             Do(f"close {gated.name}", gated.close_gate),
             # `down` would lose the anonymous volumes.
-            Run((*compose, "stop", *patience), may_fail=True, what="docker compose stop"),
+            Run(
+                (*TWICE, *compose, "stop", *patience),
+                may_fail=True,
+                what="docker compose stop",
+                exit_seconds=EXIT_SECONDS,
+            ),
         ),
         environment=project.variables,
         secrets=project.secrets,
