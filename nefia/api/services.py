@@ -156,7 +156,7 @@ class ServiceStatus(Struct, kw_only=True, omit_defaults=True):
     """True for a worker that does not run only because a planned stop lets jobs finish."""
     waits_for: str = ""
     """Why a service that is starting is not ready yet, such as an unhealthy container or a failing
-    check. That is no error before its `start_timeout`."""
+    check, or which container of a running project has yet to recover. That is no error so far."""
 
 
 def stop_seconds(services: Iterable[ServiceStatus]) -> float:

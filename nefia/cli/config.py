@@ -53,8 +53,8 @@ PUSH_SECONDS = 150.0
 CALM_SECONDS = 2.0
 """After a push, the services are watched until all of them have run for this long."""
 PROBATION_SECONDS = 10.0
-"""A restarted service that `fails_late` is watched until this long after its start. A program runs
-before it has loaded its code, and a container that keeps restarting takes seconds to fail."""
+"""A restarted service that `fails_late` is watched until this long after its start, since a program
+runs before it has loaded its code."""
 WATCH_SECONDS = 15.0
 """After this long, the command no longer waits for services that start slowly. It always awaits a
 `before_start`, and the start of a service that `fails_late`."""
@@ -393,6 +393,7 @@ def _watch_services(setup: Setup, fail_late: Iterable[str], pushed_at: float) ->
     until = began + CALM_SECONDS
     awaited = ""
     on_probation = set(fail_late)
+    restarted: set[str] = set()
     while (now := time.monotonic()) < until:
         try:
             listed = setup.call(ServiceList())
@@ -411,8 +412,14 @@ def _watch_services(setup: Setup, fail_late: Iterable[str], pushed_at: float) ->
             if each.state == "running" and began_at > pushed_at:
                 until = max(until, began_at + PROBATION_SECONDS)
                 on_probation.remove(each.name)  # A worker may start again after each batch.
+                restarted.add(each.name)
             elif each.state in ("stopping", "starting") and not each.awaits_jobs:
                 began = now  # Its own timeouts end that.
+        watched = (s for s in listed.services if s.name in restarted and s.state == "running")
+        if any(each.waits_for for each in watched):
+            # The daemon has yet to tell whether a container recovers, or keeps crashing.
+            until = max(until, now + CALM_SECONDS)
+            began = now
         if unsettled and now > began + WATCH_SECONDS:
             _note_waits(unsettled)
             return

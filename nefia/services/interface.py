@@ -189,7 +189,7 @@ class StartsInParts(Protocol):
     """A service whose start has several parts: a Compose project, or a command."""
 
     def unready_part(self) -> str:
-        """Say which part its start waits for now, or return ""."""
+        """Say which part is not ready yet, or not again, or return ""."""
 
 
 @runtime_checkable

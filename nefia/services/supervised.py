@@ -98,10 +98,10 @@ class Supervised:
 
     @property
     def waits_for(self) -> str:
-        """Why it is still starting, as far as that is known."""
-        if self.phase is not Phase.STARTING:
+        """Why it is still starting, or which part of it has yet to recover."""
+        if self.phase not in (Phase.STARTING, Phase.RUNNING):
             return ""
-        if self.check_error:
+        if self.phase is Phase.STARTING and self.check_error:
             return f"its check says: {self.check_error}"
         return self.service.unready_part() if isinstance(self.service, StartsInParts) else ""
 

@@ -3,6 +3,7 @@
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from nefia.api.cluster import Services
 from nefia.base.errors import ServiceFailed
@@ -58,6 +59,23 @@ def test_a_service_that_fails_late_fails_the_push(watch, state, seconds):
     crashed = failed(state="waiting", error="No module named 'stripe'", failures=1)
     with pytest.raises(ServiceFailed, match="stripe"):
         watch(lambda now: sound(state, now) if now < seconds else crashed)
+
+
+def test_a_container_in_a_crash_loop_is_watched_until_the_daemon_decides(watch):
+    crashed = failed(state="waiting", error="web keeps exiting", failures=1)
+
+    def looping(now):
+        return replace(sound("running", now), waits_for="web has just exited" if now > 2 else "")
+
+    with pytest.raises(ServiceFailed, match="keeps exiting"):
+        watch(lambda now: looping(now) if now < 40 else crashed)
+
+
+def test_a_container_that_has_crashed_once_is_watched_until_it_has_recovered(watch):
+    def recovering(now):
+        return replace(sound("running", now), waits_for="web has just exited" * (5 < now < 15))
+
+    assert watch(recovering) == 17
 
 
 def test_a_restarted_service_is_watched_for_ten_seconds(watch):

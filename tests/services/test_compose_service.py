@@ -59,6 +59,7 @@ class Machine:
     def __init__(self, state_dir):
         self.project = PROJECT
         self.containers = {"db": RUNNING, "web": RUNNING}
+        self.exits = []
         self.printed = {}
         self.has_image = True
         self.docker_answers = True
@@ -99,6 +100,8 @@ class Machine:
             return {"CgroupVersion": "2", "CgroupDriver": "systemd"}
         if url == "/images/app/json" and self.has_image:
             return {}
+        if url.startswith("/events"):
+            return [{"Actor": {"Attributes": {"name": "web", "exitCode": it}}} for it in self.exits]
         if self.starts and f"{START_LABEL}%3D{self.keeper.starts['shop']}" in url:
             return [self._listed(part, *shown) for part, shown in self.containers.items()]
         return None
@@ -242,6 +245,20 @@ async def test_a_trouble_that_lasts_fails_the_service(machine, autojump_clock, w
     machine.containers["web"] = web
     assert (await machine.service.failed()).message == said
     assert trio.current_time() == pytest.approx(seconds)
+
+
+@pytest.mark.parametrize(("exits", "is_crash_loop"), [(["0"], False), (["0", "3"], True)])
+async def test_containers_that_run_at_each_look_may_still_keep_crashing(
+    machine, autojump_clock, exits, is_crash_loop
+):
+    await machine.start()
+    machine.exits = exits
+    said = ""
+    with trio.move_on_after(60):
+        said = (await machine.service.failed()).message
+    assert (
+        said == machine.service.unready_part() == "web has just exited with code 3" * is_crash_loop
+    )
 
 
 async def test_a_silent_docker_does_not_fail_the_service(machine, autojump_clock):

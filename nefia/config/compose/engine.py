@@ -113,6 +113,14 @@ def volume(name: str) -> ExistingVolume | None:
     return get(ExistingVolume, f"/volumes/{name}")
 
 
+def events(seconds: float, filters: dict[str, list[str]]) -> list[dict[str, str]]:
+    """Return the attributes of the events of these last seconds. Raises DockerFailed."""
+    now = time.time()
+    query = {"since": f"{now - seconds:.3f}", "until": f"{now:.3f}", "filters": json.dumps(filters)}
+    found = _request("GET", _url("/events", query))
+    return [each["Actor"]["Attributes"] for each in found or ()]
+
+
 def exists(path: str) -> bool:
     """Raises DockerFailed."""
     return _request("GET", quote(path)) is not None
@@ -156,6 +164,8 @@ def _request(method: str, url: str, body: object = None, seconds: float = ANSWER
             data = answer.read(MAX_ANSWER_BYTES)
         if answer.status == http.client.NOT_FOUND:
             return None
+        if url.startswith("/events") and answer.status == http.client.OK:
+            return [*map(json.loads, data.splitlines())]
         found = json.loads(data) if data else None
     except (OSError, http.client.HTTPException, ValueError) as error:
         why = getattr(error, "strerror", None) or error

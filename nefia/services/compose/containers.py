@@ -142,6 +142,19 @@ def worst_trouble(project: Project, containers: Sequence[Container]) -> Trouble 
     return max(_troubles(project, containers), key=lambda it: it.severity.value, default=None)
 
 
+def recent_crash(start: str, seconds: float) -> Trouble | None:
+    """Return a crash of these last seconds. Raises DockerFailed.
+
+    Docker's first restarts are so quick that a container in a crash loop mostly looks sound.
+    """
+    filters = {"event": ["die"], "label": [f"{START_LABEL}={start}"]}
+    for each in engine.events(seconds, filters):
+        if each["exitCode"] != "0":
+            text = f"{each['name']} has just exited with code {each['exitCode']}"
+            return Trouble(Severity.PENDING, text)
+    return None
+
+
 def _troubles(project: Project, containers: Sequence[Container]) -> Iterator[Trouble]:
     for name, part in project.parts.items():
         own = [each for each in containers if each.part == name]

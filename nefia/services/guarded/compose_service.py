@@ -33,12 +33,15 @@ from nefia.services.compose.containers import (
     Severity,
     Trouble,
     containers_with,
+    recent_crash,
     worst_trouble,
 )
 from nefia.services.compose.keeper import POLL_SECONDS, ProjectKeeper
 from nefia.services.guarded.external_service import ExternalService
 
 READY_POLL_SECONDS = 0.1
+STEADY_SECONDS = 10.0
+"""A container has recovered from a crash after this long. Docker counts the same way."""
 LAST_LINES = 20
 DIAGNOSIS_SECONDS = 0.8
 """How long Docker gets to say what a container has printed, once the service has failed."""
@@ -63,6 +66,7 @@ class ComposeService(ExternalService[ComposeConfig]):
 
     async def _start(self, start: Start) -> str:
         keeper = self._keeper
+        self._unready_part = ""
         deadline = keeper.clock.now() + self.config.start_timeout
         project = await keeper.in_thread(_runnable_project, self.config, start.environment)
         self._project = project
@@ -130,9 +134,17 @@ class ComposeService(ExternalService[ComposeConfig]):
             await sleep(clock, POLL_SECONDS)
             with suppress(DockerFailed):
                 trouble = worst_trouble(self._project, await self._containers())
+                trouble = trouble or await self._recent_crash()
+                self._unready_part = trouble.text if trouble else ""
                 if patience.is_over(trouble, clock.now()):
                     assert trouble is not None
                     return trouble
+
+    async def _recent_crash(self) -> Trouble | None:
+        # A single crash must be forgotten well before it would count as a lasting trouble.
+        seconds = min(STEADY_SECONDS, self.config.start_timeout / 2)
+        label = self._keeper.starts[self.config.name]
+        return await self._keeper.in_thread(recent_crash, label, seconds)
 
     async def _containers(self) -> list[Container]:
         """Return the containers of the last start. Raises DockerFailed."""

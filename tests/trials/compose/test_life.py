@@ -116,6 +116,15 @@ def test_a_bad_deployment_is_rolled_back(site, client):
         assert SECRET not in machine.log_text
 
 
+def test_a_version_that_crashes_after_a_moment_fails_the_push(site, client):
+    first = site.machines[0]
+    make_image(site.machines, "shop:4", shop("version 4") | {"work": "sleep 2; exit 3"})
+    edit(first, "TAG=2", "TAG=4", ENV)
+    assert "shop-worker-1 keeps exiting with code 3" in first.type(PUSH, fails=True)
+    first.type("nefia config rollback --yes")
+    serves(client, "version 2")
+
+
 def test_a_crashed_container_is_dockers_to_restart_and_a_stopped_one_nefias(site, client):
     leader = settled(site, "shop")
     ids = leader.run("docker", "ps", "--quiet").stdout
