@@ -82,6 +82,7 @@ def test_links_and_anchors_resolve(page):
     for path, anchor in links(page):
         assert path.exists(), path
         assert not anchor or anchor in anchors(path), f"{path.name}#{anchor}"
+        assert "--" not in (anchor or ""), f"the site makes one hyphen of those in #{anchor}"
 
 
 def pages_in(entry):
