@@ -1,5 +1,7 @@
 """A project runs as it was checked, and all that Compose reads goes with it to each machine."""
 
+import re
+
 import pytest
 
 from tests.lab.procedures import PUSH, edit, status_of
@@ -72,7 +74,7 @@ def test_each_machine_runs_what_the_files_say(site):
     assert in_web(site, "cat /conf/nginx.conf") == "listen 80;"
     assert in_web(site, "cat /motto") == "costs $5"
     assert in_web(site, "cat /run/secrets/token /run/secrets/key") == "Zq7Xw9Kp2Vb5\nNj8Rt4Ym6Hg3"
-    assert "web-1    | ${token}" in leader.ok("service", "logs", "shop")
+    assert re.search(r"web-1 +\| \$\{token\}", leader.ok("service", "logs", "shop"))
     assert "Zq7Xw9" not in leader.ok("service", "logs", "shop")
 
 
