@@ -55,6 +55,8 @@ CALM_SECONDS = 2.0
 PROBATION_SECONDS = 10.0
 """A restarted service that `fails_late` is watched until this long after its start, since a program
 runs before it has loaded its code."""
+RECOVERY_SECONDS = 120.0
+"""The push fails if a container still crashes so long after its project's start."""
 WATCH_SECONDS = 15.0
 """After this long, the command no longer waits for services that start slowly. It always awaits a
 `before_start`, and the start of a service that `fails_late`."""
@@ -415,9 +417,7 @@ def _watch_services(setup: Setup, fail_late: Iterable[str], pushed_at: float) ->
                 restarted.add(each.name)
             elif each.state in ("stopping", "starting") and not each.awaits_jobs:
                 began = now  # Its own timeouts end that.
-        watched = (s for s in listed.services if s.name in restarted and s.state == "running")
-        if any(each.waits_for for each in watched):
-            # The daemon has yet to tell whether a container recovers, or keeps crashing.
+        if _is_recovering([s for s in listed.services if s.name in restarted]):
             until = max(until, now + CALM_SECONDS)
             began = now
         if unsettled and now > began + WATCH_SECONDS:
@@ -426,6 +426,20 @@ def _watch_services(setup: Setup, fail_late: Iterable[str], pushed_at: float) ->
         if unsettled:
             until = max(until, now + CALM_SECONDS)
         time.sleep(POLL_SECONDS)
+
+
+def _is_recovering(restarted: list[ServiceStatus]) -> bool:
+    """Tell whether a container may yet recover from a crash. Raises ServiceFailed."""
+    for each in (s for s in restarted if s.state == "running" and s.waits_for):
+        if each.since_ms > 1000 * RECOVERY_SECONDS:
+            raise ServiceFailed(
+                f"{each.name} does not run steadily: {each.waits_for}",
+                changed=True,
+                hint=f"read nefia service logs {each.name}. Then fix it and push again, or run "
+                "nefia config rollback",
+            )
+        return True
+    return False
 
 
 def _require_none_failing(leader: str, unsettled: list[ServiceStatus]) -> None:

@@ -71,6 +71,11 @@ def test_a_container_in_a_crash_loop_is_watched_until_the_daemon_decides(watch):
         watch(lambda now: looping(now) if now < 40 else crashed)
 
 
+def test_the_watch_of_a_container_that_crashes_for_good_ends(watch):
+    with pytest.raises(ServiceFailed, match="vpn does not run steadily: web has just exited"):
+        watch(lambda now: replace(sound("running", now), waits_for="web has just exited"))
+
+
 def test_a_container_that_has_crashed_once_is_watched_until_it_has_recovered(watch):
     def recovering(now):
         return replace(sound("running", now), waits_for="web has just exited" * (5 < now < 15))

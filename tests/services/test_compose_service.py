@@ -247,18 +247,23 @@ async def test_a_trouble_that_lasts_fails_the_service(machine, autojump_clock, w
     assert trio.current_time() == pytest.approx(seconds)
 
 
-@pytest.mark.parametrize(("exits", "is_crash_loop"), [(["0"], False), (["0", "3"], True)])
-async def test_containers_that_run_at_each_look_may_still_keep_crashing(
-    machine, autojump_clock, exits, is_crash_loop
+@pytest.mark.parametrize(
+    ("exits", "said"), [(["0"], ""), (["0", "3"], "web has just exited with code 3")]
+)
+async def test_a_crash_that_docker_cures_is_shown_but_is_no_failure(
+    machine, autojump_clock, exits, said
 ):
     await machine.start()
     machine.exits = exits
-    said = ""
-    with trio.move_on_after(60):
-        said = (await machine.service.failed()).message
-    assert (
-        said == machine.service.unready_part() == "web has just exited with code 3" * is_crash_loop
-    )
+    with trio.move_on_after(60) as waiting:
+        await machine.service.failed()
+    assert waiting.cancelled_caught
+    assert machine.service.unready_part() == said
+
+    machine.docker_answers = False
+    with trio.move_on_after(2):
+        await machine.service.failed()
+    assert machine.service.unready_part() == ""
 
 
 async def test_a_silent_docker_does_not_fail_the_service(machine, autojump_clock):

@@ -21,6 +21,8 @@ MADE_BY_COMPOSE = "com.docker.compose.config-hash"
 """The project's label is not enough, since a plain `docker run` gets that from a built image."""
 STOP_SECONDS = 30.0
 """How long Docker gets to stop a container, which has its own grace period, or to remove one."""
+STEADY_SECONDS = 10.0
+"""A container has recovered from a crash after this long. Docker counts the same way."""
 
 _HEALTH = re.compile(r"\((?:health: )?(starting|healthy|unhealthy)\)")
 _EXIT_CODE = re.compile(r"(?:Exited|Restarting) \((\d+)\)")
@@ -142,17 +144,16 @@ def worst_trouble(project: Project, containers: Sequence[Container]) -> Trouble 
     return max(_troubles(project, containers), key=lambda it: it.severity.value, default=None)
 
 
-def recent_crash(start: str, seconds: float) -> Trouble | None:
-    """Return a crash of these last seconds. Raises DockerFailed.
+def recent_crash(start: str) -> str:
+    """Describe a crash whose container has yet to recover, or return "". Raises DockerFailed.
 
     Docker's first restarts are so quick that a container in a crash loop mostly looks sound.
     """
     filters = {"event": ["die"], "label": [f"{START_LABEL}={start}"]}
-    for each in engine.events(seconds, filters):
+    for each in engine.events(STEADY_SECONDS, filters):
         if each["exitCode"] != "0":
-            text = f"{each['name']} has just exited with code {each['exitCode']}"
-            return Trouble(Severity.PENDING, text)
-    return None
+            return f"{each['name']} has just exited with code {each['exitCode']}"
+    return ""
 
 
 def _troubles(project: Project, containers: Sequence[Container]) -> Iterator[Trouble]:

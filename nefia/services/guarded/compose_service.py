@@ -40,8 +40,6 @@ from nefia.services.compose.keeper import POLL_SECONDS, ProjectKeeper
 from nefia.services.guarded.external_service import ExternalService
 
 READY_POLL_SECONDS = 0.1
-STEADY_SECONDS = 10.0
-"""A container has recovered from a crash after this long. Docker counts the same way."""
 LAST_LINES = 20
 DIAGNOSIS_SECONDS = 0.8
 """How long Docker gets to say what a container has printed, once the service has failed."""
@@ -132,19 +130,18 @@ class ComposeService(ExternalService[ComposeConfig]):
         )
         while True:
             await sleep(clock, POLL_SECONDS)
-            with suppress(DockerFailed):
+            try:
                 trouble = worst_trouble(self._project, await self._containers())
-                trouble = trouble or await self._recent_crash()
-                self._unready_part = trouble.text if trouble else ""
-                if patience.is_over(trouble, clock.now()):
-                    assert trouble is not None
-                    return trouble
+                self._unready_part = trouble.text if trouble else await self._recent_crash()
+            except DockerFailed:
+                self._unready_part = ""
+                continue
+            if patience.is_over(trouble, clock.now()):
+                assert trouble is not None
+                return trouble
 
-    async def _recent_crash(self) -> Trouble | None:
-        # A single crash must be forgotten well before it would count as a lasting trouble.
-        seconds = min(STEADY_SECONDS, self.config.start_timeout / 2)
-        label = self._keeper.starts[self.config.name]
-        return await self._keeper.in_thread(recent_crash, label, seconds)
+    async def _recent_crash(self) -> str:
+        return await self._keeper.in_thread(recent_crash, self._keeper.starts[self.config.name])
 
     async def _containers(self) -> list[Container]:
         """Return the containers of the last start. Raises DockerFailed."""
