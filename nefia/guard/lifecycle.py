@@ -92,6 +92,8 @@ class Lifecycle:
     """The time at which the current phase times out."""
     is_terminated: bool = False
     """The stop signal has been sent."""
+    only_lingers: bool = False
+    """A step with `exit_seconds` has stopped the service itself."""
     was_stop_cut_short: bool = False
     """It was killed during its graceful stop, because the time for that was over."""
     is_gone: bool = False
@@ -415,6 +417,7 @@ class Lifecycles:
                 service.deadline = self._out.now + service.spec.start_timeout
             self._renew(service)
         if isinstance(step, Run) and step.exit_seconds and not failed:
+            service.only_lingers = True
             service.deadline = min(service.deadline, self._out.now + step.exit_seconds)
         self._advance(service)
 
@@ -473,6 +476,8 @@ class Lifecycles:
             case Phase.STARTING:
                 seconds = service.spec.start_timeout
                 self._fail(service, f"it was not ready within {seconds:g} s")
+            case Phase.STOPPING if service.only_lingers:
+                self._fence(service)
             case Phase.STOPPING:
                 self._out.log("stop_took_too_long", service=service.name)
                 service.was_stop_cut_short = True

@@ -7,7 +7,7 @@ import math
 import pytest
 
 from nefia.base.commitment import commitment_of
-from nefia.guard.effects import Census, KillAll, LogEvent, Spawn, TakeCensus, Terminate
+from nefia.guard.effects import Census, Kill, KillAll, LogEvent, Spawn, TakeCensus, Terminate
 from nefia.guard.ipc import MAX_LEASE_SECONDS, Answered, Ending, LeaseHeld, Pledged
 from nefia.guard.lifecycle import MAX_SERVICES
 from nefia.guard.plan import Plan, Run
@@ -103,8 +103,9 @@ def test_after_a_stop_step_that_has_succeeded_the_processes_get_little_time(mach
     machine.done(0.1, step.number, failed=failed, detail="")
     machine.tick(0.7)
 
-    logged = [each.event for each in machine.take() if isinstance(each, LogEvent)]
-    assert ("stop_took_too_long" in logged) != failed
+    effects = machine.take()
+    assert any(isinstance(each, Kill) for each in effects) != failed
+    assert "stop_took_too_long" not in [it.event for it in effects if isinstance(it, LogEvent)]
 
 
 def test_a_stop_that_is_fenced_early_has_not_taken_too_long(machine):
