@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 
 from attrs import frozen
@@ -42,18 +42,19 @@ def places_by_service(
     return {it.name: places_of([it], creates=creates) for it in services if it.may_declare_data}
 
 
+def local_directories(service: ServiceConfig) -> list[str]:
+    """Return the directories in `accept_local_data`. Blocks. Raises InvalidConfiguration."""
+    directory_of = kind_of(service).data_directory
+    return [path for it in service.declared.accept_local_data if (path := directory_of(it, False))]
+
+
 def local_data_of(services: Iterable[ServiceConfig]) -> dict[str, list[str]]:
-    """Return the directories in `accept_local_data` of each service that has any. Blocks."""
-    found = {each.name: [*_local_directories(each)] for each in services}
+    """Return the `local_directories` of each service that has any, as far as they are known."""
+    found = {}
+    for each in services:
+        with suppress(InvalidConfiguration):  # Its start asks again.
+            found[each.name] = local_directories(each)
     return {name: paths for name, paths in found.items() if paths}
-
-
-def _local_directories(service: ServiceConfig) -> Iterator[str]:
-    for name in service.declared.accept_local_data:
-        # An anonymous volume has no directory that another service could have declared.
-        with suppress(InvalidConfiguration):
-            if path := kind_of(service).data_directory(name, False):
-                yield path
 
 
 def layout_of(places: Mapping[str, Iterable[Place]]) -> dict[str, list[str]]:

@@ -16,7 +16,13 @@ from attrs import define, evolve, field
 
 from nefia.admin.actions.data import DataActions
 from nefia.base.errors import NefiaError
-from nefia.config.data_places import layout_of, local_data_of, places_by_service, places_of
+from nefia.config.data_places import (
+    layout_of,
+    local_data_of,
+    local_directories,
+    places_by_service,
+    places_of,
+)
 from nefia.config.schema.services import HookConfig
 from nefia.node.cluster.from_backup import restore_cluster
 from nefia.raft.configuration import RECOVERED, Note
@@ -63,8 +69,8 @@ class Directories:
     async def places_of(self, service):
         return places_of([service])
 
-    async def local_data_of(self, service):
-        return local_data_of([service]).get(service.name, [])
+    async def local_directories(self, service):
+        return local_directories(service)
 
     async def has_mark(self, place, token):
         await trio.sleep(0.001)

@@ -5,13 +5,13 @@ from __future__ import annotations
 from contextlib import suppress
 from functools import partial
 from random import Random
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import pytest
 import trio
 from attrs import evolve
 
-from nefia.base.errors import NefiaError
+from nefia.base.errors import InvalidConfiguration, NefiaError
 from nefia.config.data_places import Place
 from nefia.state.restore import encode_step, steps
 from tests.node.data_site import (
@@ -324,6 +324,13 @@ async def test_no_older_service_takes_a_removed_ones_directory_as_local_data(pin
     await pinned.accept("n1", None, services=[merged], accept_loss=True)
     await trio.sleep(5)
     await holds(pinned, {"plain": "n1"}, seconds=1)
+
+
+async def test_nor_does_it_start_while_its_volumes_cannot_be_found(pinned):
+    for machine in pinned.machines.values():
+        machine.local_directories = AsyncMock(side_effect=InvalidConfiguration("Docker hangs"))
+    await reload_all(pinned, evolve(PLAIN, accept_local_data=(ROWS,)))
+    await holds(pinned, {}, seconds=1)
 
 
 # Going back in time.

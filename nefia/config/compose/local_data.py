@@ -185,7 +185,7 @@ def _volume_named(service: ComposeConfig, project: Project, name: str) -> Volume
 
 
 def directory_of(service: ComposeConfig, name: str, creates: bool) -> str | None:
-    """Return the directory of a name in `data` or `shared_data`. Raises InvalidConfiguration.
+    """Return the directory of a name in a key for data. Raises InvalidConfiguration.
 
     The directory of a volume that this machine lacks does not exist, unless this `creates` it.
     None means that there is nothing to verify.
@@ -194,7 +194,12 @@ def directory_of(service: ComposeConfig, name: str, creates: bool) -> str | None
         return os.path.normpath(name)
     try:
         project = recent_project(service)
-        volume = _volume_named(service, project, name)
+        try:
+            volume = _volume_named(service, project, name)
+        except InvalidConfiguration:
+            if name in service.accept_local_data:
+                return None  # No other service can have declared such a volume as its data.
+            raise
         if volume is None:
             return None
         if volume.bound_path:

@@ -13,7 +13,7 @@ from nefia.base.clock import NodeClock
 from nefia.base.errors import Permission
 from nefia.base.threads import in_thread
 from nefia.config import ServiceConfig
-from nefia.config.data_places import Place, local_data_of, places_of
+from nefia.config.data_places import Place, local_directories, places_of
 from nefia.services.data import directories
 
 T = TypeVar("T")
@@ -34,8 +34,8 @@ class Disk:
     async def places_of(self, service: ServiceConfig) -> list[Place]:
         return await in_thread(places_of, [service])
 
-    async def local_data_of(self, service: ServiceConfig) -> list[str]:
-        return (await in_thread(local_data_of, [service])).get(service.name, [])
+    async def local_directories(self, service: ServiceConfig) -> list[str]:
+        return await in_thread(local_directories, service)
 
     async def has_mark(self, place: Place, token: str) -> bool:
         return await self._look(place.path, partial(directories.has_mark, place, token))

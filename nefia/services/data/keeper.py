@@ -31,7 +31,15 @@ from nefia.node.placement.member_health import ROLE
 from nefia.services.checks.eligibility import Condition
 from nefia.services.data.disk import Disk
 from nefia.services.interface import DataSource
-from nefia.state.cluster.data import USES, DataRecord, left_behind, noting_start, record_of, uses_of
+from nefia.state.cluster.data import (
+    USES,
+    DataRecord,
+    left_behind,
+    noting_start,
+    record_of,
+    undeclared,
+    uses_of,
+)
 
 CHECK = "data"
 CHECK_SECONDS = 1.0
@@ -53,7 +61,7 @@ class DataKeeper(DataSource):
         self._places: dict[str, list[Place]] = {}
         """Their directories, once known. For a project, Compose has to be asked."""
         self._local: dict[str, list[str]] = {}
-        """The directories in each service's `accept_local_data`, known with its places."""
+        """The directories in each service's `accept_local_data`, as of its last start."""
         self._refusals: dict[str, DataFault] = {}
         """Why the last start of a service was refused, for as long as that holds."""
 
@@ -72,10 +80,9 @@ class DataKeeper(DataSource):
 
     async def _places_of(self, name: str, *, afresh: bool = False) -> list[Place]:
         """A project's files may name another volume by now, so a start has to ask `afresh`."""
-        places, local = self._places, self._local  # A reload replaces them.
-        if (service := self._services.get(name)) and (afresh or name not in places):
-            local[name] = await self.disk.local_data_of(service)
-            places[name] = await self.disk.places_of(service)
+        places = self._places  # A reload replaces it.
+        if name in self._services and (afresh or name not in places):
+            places[name] = await self.disk.places_of(self._services[name])
         return places.get(name, [])
 
     # The start.
@@ -107,15 +114,23 @@ class DataKeeper(DataSource):
     async def _fault(self, name: str, *, afresh: bool) -> DataFault | None:
         try:
             places = await self._places_of(name, afresh=afresh)
+            if afresh:
+                await self._look_beyond(name)
         except NefiaError as error:
             return DataMissing(name, self._node.node_id, "its volumes", error.message)
-        for other in [*self._services] if afresh else ():
-            with suppress(NefiaError):  # That service's own start reports it.
-                await self._places_of(other)
         for place in places:
             if fault := await self._fault_of(name, place):
                 return self._left(name) or fault
         return self._left(name)
+
+    async def _look_beyond(self, name: str) -> None:
+        """Find out what tells whether the service would take over a directory that was left."""
+        for other in [*self._services]:
+            with suppress(NefiaError):  # That service's own start reports it.
+                await self._places_of(other)
+        local = self._local  # A reload replaces it.
+        if name in self._services and undeclared(self._node.machine.service_lease, self._layout()):
+            local[name] = await self.disk.local_directories(self._services[name])
 
     def _layout(self) -> dict[str, list[str]]:
         """A project whose volumes cannot be found counts as unchanged."""

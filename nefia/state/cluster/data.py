@@ -93,12 +93,17 @@ def left_behind(lease: ServiceLease, layout: Layout, local: Layout) -> dict[str,
         if uses.get(name) != {*paths}:
             dropped = uses.get(name, set()) - {*paths}
             found[name] = orphans | dict.fromkeys(dropped, name)
-    undeclared = {path: old for old in uses for path in uses[old] - declared}
-    for name, paths in local.items():
-        for path, old in undeclared.items():
+    for path, old in undeclared(lease, layout).items():
+        for name, paths in local.items():
             if any(_overlap(path, each) for each in paths):
                 found.setdefault(name, {}).setdefault(path, old)
     return {name: left for name, left in found.items() if left}
+
+
+def undeclared(lease: ServiceLease, layout: Layout) -> dict[str, str]:
+    """Return the directories that were used and that nobody declares, each with its service."""
+    declared = {path for paths in layout.values() for path in paths}
+    return {path: old for old, used in uses_of(lease).items() for path in used - declared}
 
 
 def _overlap(one: str, other: str) -> bool:
