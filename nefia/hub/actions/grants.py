@@ -29,7 +29,7 @@ from nefia.hub.actions.together import Attempt, Plan
 from nefia.hub.hubs import Hubs, hub_of
 from nefia.hub.peers import claims, peer_settings
 from nefia.hub.peers.free_addresses import room_of
-from nefia.hub.people import comparison, namesakes
+from nefia.hub.people import comparison, labels, namesakes
 from nefia.hub.people.listing import Roster, find_person, known_people
 from nefia.state.commands import AddGrant, Command, RevokeGrants, Step
 from nefia.state.limits import DAY_MS
@@ -324,12 +324,14 @@ class GrantActions:
         As a guest of its own, conny-phone would lack Conny's group, and outlive her suspension.
         """
         roster = Roster.of(self._hubs)
+        group = comparison.group_of(invitation, self._node.machine.tunnels)
 
         def find() -> list[Person]:
+            escaped = labels.escaped_by(invitation, group, roster)
             if roster.with_identity(invitation.holder):
-                return []
-            labels = invitation.name, invitation.owner
-            return namesakes.possible_owners(labels, roster.device_names())
+                return escaped
+            texts = invitation.name, invitation.owner
+            return namesakes.possible_owners(texts, roster.device_names()) or escaped
 
         if owners := await self._hubs.in_thread(find):
             people = listed([namesakes.described(each, roster.now) for each in owners])

@@ -84,11 +84,12 @@ class PortalActions:
             return await visit.add(asked, request.retry_secret)
 
     async def _would_escape(self, invitation: Grant) -> bool:
+        """The person on the label may have been added, and limited, while the link was open."""
         if invitation.invitee or not invitation.owner:
             return False
         group = comparison.group_of(invitation, self._node.machine.tunnels)
         roster = Roster.of(self._hubs)
-        return await self._hubs.in_thread(lambda: labels.would_escape(invitation, group, roster))
+        return any(await self._hubs.in_thread(lambda: labels.escaped_by(invitation, group, roster)))
 
     # Signing in and out.
 

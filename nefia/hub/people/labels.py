@@ -5,7 +5,8 @@ Bob's copy of its file still works. So the request is refused, unless it says to
 
 *A label binds nothing.* Whoever writes Gina's name on a device expects it to end with her, and to
 have her group. So a change of the device that would escape her limits is refused. A change that
-limits Gina is never refused, and its answer lists the devices that it leaves open.
+limits Gina is made, and its answer lists the devices that it leaves open. Only an invitation is
+refused for them.
 """
 
 from __future__ import annotations
@@ -85,16 +86,12 @@ def require_no_leavers_name(device: str, roster: Roster) -> None:
             )
 
 
-def would_escape(invitation: Grant, group: str, roster: Roster) -> bool:
-    """Tell whether a new guest's device escapes the person on its label. Call it in a thread.
-
-    That person may have been added, and limited, while the invitation was open.
-    """
+def escaped_by(invitation: Grant, group: str, roster: Roster) -> list[Person]:
+    """Return the people on the label of a new guest's device whom it escapes. Use a thread."""
     expires_ms = invitation.lifetime_ms and roster.now + invitation.lifetime_ms
-    others = (
-        it for it in people_named(invitation.owner, roster) if it.identity != invitation.holder
-    )
-    return any(_escapes(group, expires_ms, each, roster.now) for each in others)
+    named = people_named(invitation.owner, roster) if invitation.owner else []
+    others = (each for each in named if each.identity != invitation.holder)
+    return [each for each in others if _escapes(group, expires_ms, each, roster.now)]
 
 
 def left_open(people: Iterable[Person], roster: Roster, disabled: Container[str]) -> list[str]:

@@ -13,7 +13,6 @@ import unicodedata
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Mapping
 from functools import lru_cache
-from itertools import permutations
 from string import digits
 from typing import NamedTuple
 
@@ -157,8 +156,12 @@ def may_abridge(label: str, name: str) -> bool:
 
 @lru_cache(maxsize=1024)
 def _logins_of(name: str) -> frozenset[str]:
-    pairs = permutations(_personal_words(name), 2)
-    return frozenset(each for one, other in pairs for each in (one + other, one[0] + other))
+    in_order = re.split(r"[\s._]+", _spelling(name).partition("@")[0])
+    words = [word for each in in_order for word in _personal_words(each)]
+    if len(words) < 2:
+        return frozenset()
+    first, last = words[0], words[-1]
+    return frozenset([first + last, last + first, first[0] + last])
 
 
 @lru_cache(maxsize=1024)

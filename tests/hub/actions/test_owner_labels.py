@@ -47,6 +47,7 @@ def test_which_names_may_be_one_human(label, other, is_one):
         ("Y. Nix", "Yara Nix", True),
         ("ynix", "yara.nix@example.com", True),
         ("yaranix-laptop", "Yara Nix", True),
+        ("dana-laptop", "Ana Diaz", False),
         ("T. Nix", "Yara Nix", False),
         ("Visitor 1", "Visitor 10", False),
     ],
@@ -348,6 +349,13 @@ async def test_a_label_does_not_outlast_the_expiry_of_the_persons_devices(office
     with refused("only_a_label"):
         await add(office, "pc", owner="Zoe")
     await add(office, "pc", owner="Zoe", expires="7d")
+
+
+async def test_no_link_is_made_that_would_not_work(office):
+    await office.ask("person_add", name="Yara Nix")
+    await office.ask("person_suspend", who="Yara Nix")
+    with pytest.raises(Conflict, match="pc-7 may be a device of Yara Nix"):
+        await office.invite("pc-7", owner="ynix")
 
 
 async def test_a_link_with_a_leavers_label_stops_working(office):
