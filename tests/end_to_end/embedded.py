@@ -57,7 +57,8 @@ async def main(path: str, lock: str) -> None:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             print("OVERLAP", flush=True)
-        print(f"serving in term {tenure.term}", flush=True)
+        # In one write, since a line of the log could come between those of print.
+        os.write(1, f"serving in term {tenure.term}\n".encode())
         try:
             while True:
                 block_if_told(lock, tenure.node_id)

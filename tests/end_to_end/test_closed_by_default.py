@@ -99,7 +99,7 @@ def test_a_contractors_device_without_a_group_does_not_get_the_default(hub):
     hub.connect(hub.add("phone"))
     hub.run(f"tunnel access allow contractors {STORAGE}")
     hub.add("laptop", "--group contractors")
-    for command in ("add Gina", "assign Gina laptop", "assign Gina phone"):
+    for command in ("add Gina", "assign Gina laptop", "assign Gina phone --keep-key"):
         hub.run(f"person {command}")
 
     assert not hub.opens(OFFICE)
