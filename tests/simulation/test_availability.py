@@ -38,6 +38,11 @@ def test_services_move_only_when_another_node_would_do_better(seed: int) -> None
 # Each of these does harm that the oracle is not told about.
 
 
+@pytest.mark.release
+def test_a_voter_that_has_missed_an_addition_does_not_vouch_for_the_new_node() -> None:
+    assert not simulate(145143801, 10, of=Availability).violation
+
+
 async def move_for_nothing(world: FaultyWorld) -> None:
     await world.order("n1", "transfer_leader")
 

@@ -177,6 +177,8 @@ class Truth:
 
         Either a majority would vote for it, or it can get the log from a node that may lead.
         """
+        if self.flaps and not self._can_show_a_better_voter():
+            return False  # A leader that is interrupted gives way only to a node that has shown it.
         found = set(filter(self._is_electable, self._committing))
         while found and not found & self.able:
             rest = self._committing - found
@@ -184,6 +186,18 @@ class Truth:
                 return False
             found |= more
         return bool(found)
+
+    def _can_show_a_better_voter(self) -> bool:
+        """Return whether a majority would answer an able node's survey, given the logs as they are.
+
+        A voter that has missed a node's addition refuses that node's calls.
+        """
+
+        def answers(name: str, other: str) -> bool:
+            known = self._world.up[other].raft.log.configuration.voters
+            return name in known and self._carries_all(name, other)
+
+        return any(all(self._majorities(name, self._storing, answers)) for name in self.able)
 
     def must_go_on(self, owner: str) -> bool:
         """Return whether the owner keeps its lease, and no other node would do better."""
