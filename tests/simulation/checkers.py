@@ -489,6 +489,8 @@ class Checkers:
                 now = node.local(self.world.now)
                 self._seen[node.id].sent_at.setdefault(message.round, now)
                 self._log_matching(message.prev_log_term, message.entries)
+            case Heartbeat():  # A round for reads may first be sent when it is repeated.
+                self._seen[node.id].sent_at.setdefault(message.round, node.local(self.world.now))
             case _:
                 pass
 
