@@ -32,6 +32,11 @@ def test_all_properties_hold(batch: int) -> None:
 
 
 @pytest.mark.release
+def test_a_round_for_reads_that_is_first_sent_as_a_heartbeat_bears_a_lease() -> None:
+    assert not simulate(145143877, 60.0).violation
+
+
+@pytest.mark.release
 def test_a_seed_is_deterministic_under_any_hash_seed() -> None:
     assert unequal_under_hash_seeds("core", [3, 8, 13]) == []
 
