@@ -454,6 +454,7 @@ class Checkers:
         if disk.has_amnesia:
             require(type(message) is RepairReply, f"{node.id} counts while it heals")
         self.promises.sending(node, raft, message, self.world.now)
+        self._note_round(node, message)
         match message:
             case PreVote():
                 self._check_candidate(node)
@@ -486,13 +487,14 @@ class Checkers:
             ):
                 self._is_stored(node, raft, message, index)
             case AppendEntries():
-                now = node.local(self.world.now)
-                self._seen[node.id].sent_at.setdefault(message.round, now)
                 self._log_matching(message.prev_log_term, message.entries)
-            case Heartbeat():  # A round for reads may first be sent when it is repeated.
-                self._seen[node.id].sent_at.setdefault(message.round, node.local(self.world.now))
             case _:
                 pass
+
+    def _note_round(self, node: SimulatedNode, message: Message) -> None:
+        """A round for reads may first be sent when a heartbeat repeats it."""
+        if isinstance(message, AppendEntries | Heartbeat):
+            self._seen[node.id].sent_at.setdefault(message.round, node.local(self.world.now))
 
     def _check_candidate(self, node: SimulatedNode) -> None:
         """A wiped node is not the voter that had its id before."""
