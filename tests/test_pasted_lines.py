@@ -23,7 +23,7 @@ from nefia.base.system import why_not_secret
 from nefia.config.files import reading
 from nefia.config.loader import load
 from nefia.config.parsing.reactor_files import how_to_make_secret
-from nefia.config.validation.ownership import why_not_root_only
+from nefia.config.validation.root_only import why_not_root_only
 from nefia.daemon.runtime import make_state_dir
 from nefia.services import logs, systemd_units
 from tests.config.pushed_files import as_root, configure, open_directory  # noqa: F401

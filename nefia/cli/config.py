@@ -178,8 +178,8 @@ def push_of(setup: Setup, config: Config, *, force: bool = False) -> SignedPush:
 @click.option(
     "--force",
     is_flag=True,
-    help="Go on although files that may be data stay as they are, or deleted peers come back. "
-    "With --yes, also accept a version that is not verified.",
+    help="Go on although files that may be data stay as they are, or deleted peers or tokens "
+    "come back. With --yes, also accept a version that is not verified.",
 )
 @pass_setup
 def rollback(setup: Setup, version: str | None, yes: bool, dry_run: bool, force: bool) -> None:
@@ -191,7 +191,11 @@ def rollback(setup: Setup, version: str | None, yes: bool, dry_run: bool, force:
     from nefia.config.push.bundle import repack
     from nefia.config.push.history import History
     from nefia.config.push.replaced_keys import with_present_keys
-    from nefia.config.push.rollback import for_rollback, require_no_deleted_peer
+    from nefia.config.push.rollback import (
+        for_rollback,
+        require_no_deleted_peer,
+        require_no_deleted_token,
+    )
 
     _require_root()
     config = config_history.load_leniently(setup)
@@ -204,6 +208,7 @@ def rollback(setup: Setup, version: str | None, yes: bool, dry_run: bool, force:
     as_kept = history.bundle(kept)
     if not force:
         require_no_deleted_peer(config, as_kept)
+        require_no_deleted_token(config, as_kept)
     with_keys = with_present_keys(config, as_kept)
     if with_keys != as_kept:
         note(f"The hub's key of version {name} has been replaced, so the present key stays.")

@@ -14,7 +14,7 @@ from typing import assert_never
 
 from attrs import field, frozen
 
-from nefia.api.remarks.remark import KeyMissing
+from nefia.api.remarks.remark import Fault, KeyMissing
 from nefia.config import units
 from nefia.config.confinement import check_changed_commands, compared_confinement, undeclared_data
 from nefia.config.queue_worker import undeclared_workers
@@ -32,7 +32,16 @@ from nefia.config.schema.services import (
 )
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.config.schema.top_level import Config
-from nefia.config.validation import compose, portal, reactor, services, virtual_ips, wireguard
+from nefia.config.validation import (
+    compose,
+    portal,
+    public_addresses,
+    reactor,
+    services,
+    unit_data,
+    virtual_ips,
+    wireguard,
+)
 from nefia.config.validation.findings import Check
 from nefia.config.validation.unfenced import check_starts, unfenced_starts
 
@@ -50,6 +59,10 @@ class ConfigKind:
     """The checks of files and programs, which a witness does not need."""
     advice: Callable[[Config], Iterable[str]] = lambda config: ()
     """Yields notes on settings that are valid but rarely intended."""
+    faults: Callable[[], Iterable[Fault]] = tuple
+    """The facts of this machine for which commands refuse it (`services.machine_faults`)."""
+    token_file: Path | None = None
+    """The file whose deleted tokens a rollback must not bring back."""
     missing_keys: Callable[[], Iterable[KeyMissing]] = tuple
     """Yields a fault for each key that it needs and lacks. Only a service that lacks one at the
     upgrade is carried over (`config.carried_over`)."""
@@ -136,6 +149,8 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
             return ConfigKind(
                 checks=(services.check_units,),
                 host_checks=(services.check_container,),
+                missing_keys=partial(unit_data.missing_keys, service),
+                faults=partial(unit_data.faults, service),
                 code_files=partial(units.files_of, service.unit),
                 may_mount=True,
             )
@@ -157,6 +172,8 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
                 checks=(reactor.check_single_reactor, reactor.check_rules),
                 host_checks=(reactor.check_reactor_files,),
                 advice=reactor.advice,
+                faults=partial(public_addresses.of_reactor, service),
+                token_file=service.token_file,
                 command_lines=partial(reactor.command_lines, service),
                 code_files=partial(reactor.code_files, service),
             )
@@ -183,6 +200,11 @@ def checks_of(config: Config) -> list[Check]:
 def problems(configs: Iterable[ServiceConfig]) -> list[str]:
     """Return what the services lack on this machine, beyond programs. Blocks."""
     return [each for service in configs for each in kind_of(service).problems()]
+
+
+def faults(configs: Iterable[ServiceConfig]) -> list[Fault]:
+    """Return the faults that the services' kinds find on this machine. Blocks."""
+    return [each for service in configs for each in kind_of(service).faults()]
 
 
 def missing_keys(configs: Iterable[ServiceConfig]) -> list[KeyMissing]:

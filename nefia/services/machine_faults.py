@@ -19,7 +19,7 @@ import trio
 from nefia.api.remarks import Fault
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import InvalidConfiguration
-from nefia.config import Config
+from nefia.config import Config, kinds
 from nefia.config.confinement import unconfinable
 from nefia.config.files import sparing
 from nefia.config.validation import check_scripts, hook_links, loopback_names, portal, unfenced
@@ -48,11 +48,12 @@ def weak_fencing(config: Config) -> Iterator[Fault]:
 
 
 def of_services(config: Config) -> Iterator[Fault]:
-    """Yield the faults of the tunnels' hooks, of the scripts and of the portal's port."""
+    """Yield the faults of the tunnels' hooks, the scripts, the listeners and the data."""
     services = config.services if config.cluster.may_lead else ()
     yield from hook_links.missing_links(config.node_id, services)
     yield from check_scripts.script_faults(services)
     yield from portal.unprotected_ports(services)
+    yield from kinds.faults(services)
     yield from unconfinable(services)
     yield from open_env_files(services)
     yield from unfenced.command_faults(services)

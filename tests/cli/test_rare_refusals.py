@@ -104,16 +104,17 @@ class TestARollback:
         stub(monkeypatch, config.config_history, "load_leniently")
         stub(monkeypatch, Setup, "call")
         stub(monkeypatch, history, "History")
-        stub(monkeypatch, rollback, "require_no_deleted_peer")
+        stub(monkeypatch, rollback, "require_no_deleted_peer", "require_no_deleted_token")
         monkeypatch.setattr(rollback, "for_rollback", lambda *given: given[-1])
         monkeypatch.setattr(replaced_keys, "with_present_keys", lambda *given: given[-1])
         config.SignedPush.return_value.is_wanted.return_value = False
         history.History.return_value.why_unverified.return_value = ""
         return history.History.return_value
 
-    def test_only_force_brings_a_deleted_peer_back(self):
-        rollback.require_no_deleted_peer.side_effect = Conflict("it would admit peers again")
-        assert "admit peers again" in run("config", "rollback", "3", "--yes").stderr
+    @pytest.mark.parametrize("check", ["require_no_deleted_peer", "require_no_deleted_token"])
+    def test_only_force_brings_back_what_was_revoked(self, check):
+        getattr(rollback, check).side_effect = Conflict("it would admit it again")
+        assert "admit it again" in run("config", "rollback", "3", "--yes").stderr
         config.SignedPush.assert_not_called()
         assert run("config", "rollback", "3", "--force").exit_code == 0
         assert config.SignedPush.call_args.kwargs == {"rollback_of": "3", "force": True}

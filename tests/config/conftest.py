@@ -20,4 +20,4 @@ class RootOrThisUser(int):
 @pytest.fixture(autouse=True)
 def _own_files_count_as_roots(monkeypatch):
     if os.getuid() != 0:
-        monkeypatch.setattr("nefia.config.validation.ownership.ROOT", RootOrThisUser())
+        monkeypatch.setattr("nefia.config.validation.root_only.ROOT", RootOrThisUser())

@@ -1,5 +1,6 @@
 """What a project may have, and what it needs of a machine. tests/trials/compose has real Docker."""
 
+import os
 import re
 import subprocess
 from fnmatch import fnmatch
@@ -334,3 +335,25 @@ def test_the_guide_names_each_supported_key():
     guide = (ROOT / "docs/guides/compose.md").read_text()
     named = re.findall(r"`([\w*]+)[`:]", guide)
     assert [key for key in sorted(PART_KEYS) if not any(fnmatch(key, it) for it in named)] == []
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.parametrize(
+    ("text", "name", "is_refused"),
+    [
+        ("include: [a]", "a", True),
+        ("include: [{path: b, env_file: a}]", "a", True),
+        ("include: [sub/b]", "sub/.env", True),
+        ("services: {web: {extends: {file: a, service: base}}}", "a", True),
+        ("services: {web: {env_file: a}}", "a", False),
+        ("secrets: {key: {file: a}}", "a", False),
+    ],
+)
+def test_only_root_may_change_a_file_that_defines_parts(said, compose, text, name, is_refused):
+    compose.file.write_text(text)
+    path = compose.directory / name
+    path.parent.mkdir(exist_ok=True)
+    path.touch(0o644)
+    assert said({}) == ""
+    os.chown(path, 65534, 65534)
+    assert (f"chown root {path}" in said({}, origin=Origin.CARRIED_OVER)) == is_refused

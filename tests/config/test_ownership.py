@@ -10,8 +10,9 @@ import pytest
 
 from nefia.config.schema.services import HookConfig, WireguardConfig
 from nefia.config.schema.top_level import ClusterConfig, Config
-from nefia.config.validation.ownership import trusted_paths, why_not_root_only
+from nefia.config.validation.ownership import trusted_paths
 from nefia.config.validation.programs import lacking
+from nefia.config.validation.root_only import why_not_root_only
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="gives files to another user")
 

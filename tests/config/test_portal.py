@@ -19,6 +19,8 @@ USER = ("--user", "nobody") if os.geteuid() == 0 else ()
 PLAIN = "url: https://a.example, listen: '127.0.0.1:80'"
 ACME = "acme: {directory: 'https://ca.invalid'}"
 CLIENT = "issuer: 'https://i', client_id: c"
+GOOGLE = "issuer: 'https://accounts.google.com', client_id: c"
+GITLAB = "issuer: 'https://gitlab.com', client_id: c"
 
 
 def init(hub, url, cert, key):
@@ -50,6 +52,8 @@ def init(hub, url, cert, key):
         (f"{PLAIN}, on_failure: yield", "would let a failing portal move the tunnel"),
         (f"{PLAIN}, openid: {{{CLIENT}}}", "nobody could sign in"),
         (f"{PLAIN}, openid: {{{CLIENT}, admins: ['*']}}", "admins: has .* only in staff"),
+        (f"{PLAIN}, openid: {{{GOOGLE}, staff: ['*']}}", "anybody can make an account .* hd"),
+        (f"{PLAIN}, openid: {{{GITLAB}, staff: [a, '*']}}", "the path of your group"),
         (f"{PLAIN}, openid: {{{CLIENT}, staff: [a], groups: {{'*': b}}}}", "groups: has"),
         (f"{PLAIN}, openid: {{{CLIENT}, staff: [a], admins: [a], admins_claim: b}}", "one claim"),
         (f"{PLAIN}}}\n  - {{name: q, kind: portal, {PLAIN}", "at most one"),

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from nefia.config.validation.ownership import why_not_root_only
+from nefia.config.validation.root_only import why_not_root_only
 from tests.lab import trusted
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root's daemon refuses programs")

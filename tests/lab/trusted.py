@@ -16,7 +16,7 @@ from functools import cache
 from pathlib import Path
 from tempfile import mkdtemp
 
-from nefia.config.validation.ownership import why_not_root_only
+from nefia.config.validation.root_only import why_not_root_only
 from tests import ROOT
 
 

@@ -1,4 +1,4 @@
-"""The faults about commands that can write data of which nefia does not know."""
+"""The faults about services that can write data of which nefia does not know."""
 
 from __future__ import annotations
 
@@ -26,6 +26,21 @@ class DataNotDeclared(KeyMissing, tag="data_not_declared"):
     says = "{service} does not say where its data is, so a failover may leave that data behind"
     advice = _ADVICE
     service: Public[str]
+
+
+class UnitDataNotDeclared(KeyMissing, tag="unit_data_not_declared"):
+    """A unit has `StateDirectory=`, and its service has none of the keys that say where its data
+    is. After a failover it would run on another machine's directory, which is empty or old."""
+
+    headline = "{service} does not say where its data is"
+    remedy = (
+        "Name the directory in `data`, `shared_data` or `accept_local_data`, and push "
+        "(docs/guides/data.md)."
+    )
+    says = "the unit of {service} keeps its state in {paths}, which a failover would leave behind"
+    advice = "name that in data, shared_data or accept_local_data (docs/guides/data.md)"
+    service: Public[str]
+    paths: Public[tuple[str, ...]]
 
 
 class CannotConfine(MachineFault, tag="cannot_confine"):

@@ -298,7 +298,7 @@ def _require_free(conflicts: Sequence[str]) -> None:
 
 def _require_safe(paths: Iterable[Path]) -> None:
     """Raise Permission if another user could change a file that root is about to write."""
-    from nefia.config.validation.ownership import why_not_root_only
+    from nefia.config.validation.root_only import why_not_root_only
 
     if os.geteuid() != 0:
         return

@@ -22,7 +22,7 @@ from nefia.cli.output import note
 from nefia.config import load
 from nefia.config.confinement import DEVELOPMENT_MARK
 from nefia.config.schema.services import CommandConfig
-from nefia.config.validation.ownership import why_not_root_only
+from nefia.config.validation.root_only import why_not_root_only
 from nefia.storage.locking import DirectoryLock
 from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, read_file, write_files
 

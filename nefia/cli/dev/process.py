@@ -20,7 +20,7 @@ from nefia.base.errors import AddressUnavailable, NefiaError, OutcomeUnknown
 from nefia.base.linux import pidfd_open
 from nefia.base.system import module_command
 from nefia.cli.node_client import NodeClient
-from nefia.config.validation.ownership import why_not_root_only
+from nefia.config.validation.root_only import why_not_root_only
 from nefia.linux.syscalls import die_with
 
 ANSWER_SECONDS = 0.25

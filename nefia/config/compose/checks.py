@@ -12,6 +12,7 @@ import base64
 import zlib
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from pathlib import Path
 
 import msgspec
 from attrs import evolve, frozen
@@ -23,9 +24,11 @@ from nefia.config.compose import engine, health, keys, local_data
 from nefia.config.compose.command import ProjectInvalid
 from nefia.config.compose.engine import DockerFailed
 from nefia.config.compose.lacks import lacks_of
+from nefia.config.compose.named_files import defining_files
 from nefia.config.compose.project import Project, read_project, recent_project
 from nefia.config.schema.compose import SOCKET, ComposeConfig, dot_env
 from nefia.config.schema.service_base import Origin
+from nefia.config.validation.root_only import why_not_root_only
 
 MAX_PROJECT_BYTES = 120 * 1024
 """The guard gets a project in one message. The rest of that is for what a start adds."""
@@ -55,6 +58,7 @@ def obstacles_of(service: ComposeConfig, *, is_fresh: bool = True) -> Obstacles:
 def judge(service: ComposeConfig, project: Project) -> Obstacles:
     is_carried_over = service.origin is Origin.CARRIED_OVER
     mistakes = [
+        *_files_of_others(service),
         *_own_cgroups(service, project),
         *_unset_variables(service, project),
         *_external_contents(service, project),
@@ -100,6 +104,13 @@ def namesakes(service: ComposeConfig, services: Sequence[object]) -> Iterator[st
                     f"the projects of {other.name} and {service.name} are both named {name}, so "
                     f"each would stop the other; give {service.file} a name: of its own"
                 )
+
+
+def _files_of_others(service: ComposeConfig) -> Iterator[str]:
+    """Whoever defines a part can mount any file of the machine into it."""
+    for path in defining_files(service):
+        if why := why_not_root_only(Path(path)):
+            yield f"another user can choose what {service.name} runs as root, since {why}"
 
 
 def _own_cgroups(service: ComposeConfig, project: Project) -> Iterator[str]:

@@ -34,6 +34,8 @@ class _File(NamedTuple):
     path: str
     is_optional: bool = False
     """The project runs without it too, but differently."""
+    defines_parts: bool = False
+    """It decides which containers run, and what they mount."""
 
 
 def with_named_files(
@@ -43,17 +45,26 @@ def with_named_files(
 
     A file that is needed and missing is left out, since the check of the project reports it.
     """
-    scope = _Scope(service, os.path.dirname(service.file), (dot_env(service.file),))
     not_copied = (*OF_MACHINE, *service.declared.data, *service.declared.shared_data)
     found = [
         each
-        for file in project_files(service.file)
-        for each in scope.of_project(file)
+        for each in _files_of(service)
         if may_copy(each.path) and not any(map(PurePath(each.path).is_relative_to, not_copied))
     ]
     needed = [it.path for it in found if not it.is_optional and os.path.exists(it.path)]
     optional = [it.path for it in found if it.is_optional and it.path not in needed]
     return evolve(service, named_files=tuple(needed), optional_named_files=tuple(optional))
+
+
+def defining_files(service: ComposeConfig) -> list[str]:
+    """Return the files that a project includes or extends, and those with their variables."""
+    return [*dict.fromkeys(each.path for each in _files_of(service) if each.defines_parts)]
+
+
+def _files_of(service: ComposeConfig) -> Iterator[_File]:
+    scope = _Scope(service, os.path.dirname(service.file), (dot_env(service.file),))
+    for file in project_files(service.file):
+        yield from scope.of_project(file)
 
 
 @frozen
@@ -89,11 +100,11 @@ class _Scope:
         directory = directories[0] if directories else os.path.dirname(files[0])
         env_files = [*map(_File, self._paths(include.get("env_file")))]
         env_files = env_files or [_File(os.path.join(directory, ".env"), is_optional=True)]
-        yield from env_files
+        yield from (each._replace(defines_parts=True) for each in env_files)
         variables = (*(each.path for each in env_files), *self.env_files)
         inner = evolve(self, directory=directory, env_files=variables)
         for file in files:
-            yield _File(file)
+            yield _File(file, defines_parts=True)
             yield from inner.of_project(file)
 
     def _of_part(self, part: dict[str, Any]) -> Iterator[_File]:
@@ -107,7 +118,7 @@ class _Scope:
                 yield from map(_File, self._paths(profile[1]))
         extends = _mapping(part.get("extends"))
         for file in self._paths(extends.get("file")):
-            yield _File(file)
+            yield _File(file, defines_parts=True)
             inner = evolve(self, directory=os.path.dirname(file))
             yield from inner._of_base(file, extends.get("service"))
 

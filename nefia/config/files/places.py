@@ -19,7 +19,7 @@ from nefia.base.errors import InvalidConfiguration, Permission
 from nefia.base.text import is_printable
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import is_own, own_paths
-from nefia.config.validation.ownership import MAX_LINKS, OTHERS_WRITE, ROOT
+from nefia.config.validation.root_only import MAX_LINKS, OTHERS_WRITE, ROOT
 
 WRITER_DIRECTORY = Path("/var/lib/nefia-files")
 """The StateDirectory= of nefia-files@.service."""

@@ -15,7 +15,14 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from nefia.base.encodings import GARBLED, TYPOGRAPHIC_QUOTES, ZERO_WIDTH, invisible_character
 from nefia.base.errors import InvalidConfiguration, NefiaError, Permission, TLSFailed
-from nefia.base.secret_files import UnusableFile, clean_pem, read_file, text_lines, why_unusable
+from nefia.base.secret_files import (
+    UnusableFile,
+    clean_lines,
+    clean_pem,
+    read_file,
+    text_lines,
+    why_unusable,
+)
 from nefia.config.schema.keys import values_of
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.reactor import HEADER_VALUE, MAX_HEADERS, ReactorConfig, why_no_header
@@ -100,6 +107,11 @@ def read_tokens(path: Path, *, is_sender: bool = False) -> dict[bytes, Hosts]:
             raise InvalidConfiguration(f"{where} repeats a token; write all its hosts on one line")
         tokens[token] = hosts
     return tokens
+
+
+def tokens_in(content: bytes) -> set[str]:
+    """Return the word in the token's place on each line, also of a file that has mistakes."""
+    return {line.split()[0] for line in clean_lines(content) if not _is_comment(line)}
 
 
 def _is_wrapped(line: str, following: str) -> bool:

@@ -30,7 +30,7 @@ from nefia.config.service_files import (
     is_inside,
     read_files,
 )
-from nefia.config.validation.ownership import why_not_root_only
+from nefia.config.validation.root_only import why_not_root_only
 
 KIND = "config"
 """The kind of the signed statement whose body is a bundle's digest."""

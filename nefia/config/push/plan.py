@@ -51,8 +51,8 @@ from nefia.config.service_files import (
 )
 from nefia.config.tunnel.references import sections_of_tunnels
 from nefia.config.validation.hook_links import missing_links
-from nefia.config.validation.ownership import why_not_root_only
 from nefia.config.validation.programs import missing_hook_files
+from nefia.config.validation.root_only import why_not_root_only
 from nefia.config.validation.service_programs import missing_programs
 
 TRIAL_DIRECTORY = "push-check"

@@ -16,6 +16,8 @@ from nefia.base.encodings import decode_text
 from nefia.base.errors import Conflict, InvalidConfiguration
 from nefia.base.text import listed
 from nefia.config.alert_channels import FILE_NAME, read_channels
+from nefia.config.kinds import kind_of
+from nefia.config.parsing.reactor_files import tokens_in
 from nefia.config.push.bundle import Bundle
 from nefia.config.push.history import History
 from nefia.config.push.replaced_keys import path_here, with_present_keys
@@ -51,6 +53,20 @@ def require_no_deleted_peer(config: Config, kept: Bundle) -> None:
 
 def _public_keys(content: bytes) -> set[str]:
     return set(_PUBLIC_KEY.findall(decode_text(content, "replace")))
+
+
+def require_no_deleted_token(config: Config, kept: Bundle) -> None:
+    """Raise Conflict if a version has a token that the Reactor's file has lost since."""
+    token_files = {kind_of(each).token_file for each in config.services}
+    for name, file in kept.files.items():
+        path = path_here(config, kept, name)
+        if path not in token_files or not path.is_file():
+            continue
+        if tokens_in(file.content) - tokens_in(File.read(path).content):
+            raise Conflict(
+                f"this version would accept a token again that {path} no longer has",
+                hint="undo the change by hand and push, or add --force if it may come back",
+            )
 
 
 def with_present_channels(config: Config, history: History, kept: Bundle) -> Bundle:

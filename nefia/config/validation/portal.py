@@ -22,6 +22,11 @@ from nefia.config.tunnel.references import tunnel_names
 from nefia.config.validation.findings import Finding, services_of_kind
 
 FIRST_UNPRIVILEGED_PORT = 1024
+PUBLIC_ISSUERS = {
+    "https://accounts.google.com": "write claim: hd, and your Workspace domain",
+    "https://gitlab.com": "write the path of your group",
+}
+"""The providers at which anybody can make an account, each with the way to admit only your own."""
 
 
 def check_portal(config: Config) -> Iterator[Finding]:
@@ -92,6 +97,12 @@ def _of_rest(portal: PortalConfig, count: int) -> Iterator[tuple[str, str]]:
         values = {"admins": portal.openid.admins, "groups": dict(portal.openid.groups)}
         for key in (key for key in values if EVERYBODY in values[key]):
             yield f"openid.{key}", f'has "{EVERYBODY}", which works only in staff; name a value'
+        cure = PUBLIC_ISSUERS.get(portal.openid.issuer)
+        if cure and EVERYBODY in portal.openid.staff:
+            yield (
+                "openid.staff",
+                f'has "{EVERYBODY}", but anybody can make an account at this provider; {cure}',
+            )
         # A sign-in stores its values without the claims that they came from.
         shared = {*portal.openid.admins} & {*portal.openid.staff, *values["groups"]}
         if portal.openid.admins_claim and shared:

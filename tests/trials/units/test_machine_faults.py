@@ -103,6 +103,17 @@ def test_a_timer_on_another_server_fails_the_push(site):
     assert f"{third}: unit_has_timer" in refusal
 
 
+def test_a_unit_with_a_state_directory_has_to_say_where_its_data_is(site):
+    unit = "[Service]\nExecStart=/bin/sleep infinity\nStateDirectory=shop mail/out\n"
+    for machine in site.machines:
+        machine.write("etc/systemd/system/shop.service", unit)
+    refusal = configure(site, "{name: shop, kind: systemd, unit: shop}").type(PUSH, fails=True)
+    assert "unit_data_not_declared" in refusal
+    assert "/var/lib/shop" in refusal
+    assert "/var/lib/mail/out" in refusal
+    configure(site, "{name: shop, kind: systemd, unit: shop, accept_local_data: []}").type(PUSH)
+
+
 def test_the_parts_of_a_unit_have_to_be_services_too(site):
     first = configure(site, DATABASE)
     for command in ("nefia config check", PUSH, f"{PUSH} --force"):
