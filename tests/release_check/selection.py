@@ -12,15 +12,15 @@ GATE = (
     "tests-alone",
     # The simulators and the tests on daemons have found most bugs, and projects and data can do the
     # most harm. The longest start first, so that no core is idle at the end.
-    "compose-fence-debian",
-    "oracle",
+    "tests-3",
+    "compose-life-debian",
     "tests-1",
     "tests-2",
-    "seeds-jobs",
-    "compose-life-debian",
-    "tests-3",
+    "compose-fence-debian",
     "data",
     "compose-care-debian",
+    "oracle:short",
+    "seeds-jobs:short",
     "tests-simulated-1:short",
     # What is shipped, and an upgrade.
     "package-bookworm",
