@@ -135,6 +135,7 @@ def test_a_failing_disk_is_named(machine, monkeypatch, call, said):
 
 def test_the_list_shows_holders_and_void_records(machine):
     machine.records = {"/a": {"holder": "node-2", "is_void": True}, "/b": {"holder": ""}}
-    rows = [line.split() for line in run("data", "list").stdout.splitlines()[1:]]
+    head, *rows = [line.split() for line in run("data", "list").stdout.splitlines()]
+    assert head == ["DIRECTORY", "HOLDER", "STATE"]
     assert rows == [["/a", "node-2", "void"], ["/b", "(shared)", "accepted"]]
     assert len(json.loads(run("data", "list", "-o", "json").stdout)["directories"]) == 2

@@ -69,6 +69,13 @@ def test_a_script_that_a_script_runs_is_code_and_a_sourced_file_is_not(tmp_path)
     assert code(config).keys() == {str(outer), str(inner)}
 
 
+def test_a_script_that_a_hooks_script_runs_is_code(tmp_path):
+    inner = script(tmp_path / "inner", "")
+    outer = script(tmp_path / "outer", f"exec {inner}")
+    hook = {"name": "h", "kind": "hook", "on_promote": [str(outer)]}
+    assert code(loaded(tmp_path, services=[hook])).keys() == {str(outer), str(inner)}
+
+
 def test_the_script_of_a_reactor_is_code(tmp_path):
     path = str(script(tmp_path / "react", ""))
     rule = {"name": "r", "do": [{"action": "exec", "run": [path]}]}

@@ -13,7 +13,7 @@ from structlog.testing import capture_logs
 from nefia.admin import SERVICE_SOCKET_NAME
 from nefia.api.remarks.node import VirtualIpOnOtherLink
 from nefia.api.remarks.public_addresses import PublicMembers, PublicName
-from nefia.base.errors import Conflict, InvalidConfiguration, Permission
+from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, Permission
 from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.config.schema.grants import Grants
 from nefia.config.schema.services import CommandConfig
@@ -118,6 +118,12 @@ class TestTheSocketOfAService:
             starts.start_soon(sockets.open_for, other)
             starts.start_soon(sockets.open_for, other)
         assert not path.exists()
+
+    async def test_a_path_that_is_too_long_is_named(self, config, nursery, monkeypatch):
+        path = config.state_dir / "sockets" / ("long" * 30) / SERVICE_SOCKET_NAME
+        monkeypatch.setattr(service_sockets, "socket_path", lambda *_: path)
+        with pytest.raises(NefiaError, match=r"the path of the socket, .*long.* is longer"):
+            await ServiceSockets(lambda: config, set, None, nursery).open_for(MAILER)
 
     async def test_its_place_and_its_owner_depend_on_the_daemons_user(self, monkeypatch):
         by_number = evolve(MAILER, user="4242")

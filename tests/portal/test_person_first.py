@@ -207,6 +207,7 @@ async def test_all_outdated_files_are_replaced_through_links(web):
     form = await admin.follow(await admin.open("/?show=outdated"), "Replace outdated files")
     web.loses.add("portal_reissue")
     page = await admin.press(await admin.press(form, "Create 2 links"), "Try again")
+    assert page.text.count("x;=2+2") == 2
     assert (await admin.open(form.url)).text.count("has an open link") == 2
     file = (await admin.press(page, "Download the links")).response.content.decode("utf-8-sig")
     for row in csv.DictReader(file.splitlines()):

@@ -37,7 +37,7 @@ async def test_a_suspended_persons_device_says_so_and_offers_no_enabling(web, ad
     assert listed.named("button", "Enable mac")
     assert not listed.named("button", "Enable pc")
     device = await admin.open("/device?name=pc")
-    assert device.one(id="state").text == "Person suspended"
+    assert '<span class="badge bad">Person suspended</span>' in device.response.text
     assert not device.named("button", "Enable")
 
 

@@ -166,3 +166,22 @@ async def test_a_gate_stays_while_systemd_does_not_answer(drop_ins, tmp_path, mo
     systemd_units.write_gates(tmp_path, ["a.service"])
     await systemd_units.Units(tmp_path, set, set).update()
     assert "a.service" in systemd_units.gated_units(tmp_path)
+
+
+async def test_a_former_unit_is_forgotten_once_systemd_has_dropped_its_gate(
+    drop_ins, tmp_path, monkeypatch
+):
+    asked = []
+
+    async def systemctl(verb, *arguments):
+        asked.extend(arguments[1:])
+        return "\n\n".join("UnitFileState=disabled" for _ in arguments[1:])
+
+    monkeypatch.setattr(systemd_units, "systemctl", systemctl)
+    systemd_units.write_gates(tmp_path, ["a.service"])
+    units = systemd_units.Units(tmp_path, set, set)
+    await units.update()
+    assert "a.service" in asked
+    asked.clear()
+    await units.update()
+    assert asked == []

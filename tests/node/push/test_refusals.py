@@ -7,7 +7,7 @@ import pytest
 import trio
 from attrs import evolve
 
-from nefia.base.errors import Conflict, InvalidConfiguration, PeerUnreachable
+from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, PeerUnreachable
 from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.config.data_places import Place
 from nefia.config.files.data import SQLITE_HEADER
@@ -40,6 +40,21 @@ async def test_a_repeated_push_is_needless_but_no_rollback_reaches_data(machines
     with pytest.raises(InvalidConfiguration, match="would not spare it") as refusal:
         await machines.check("n1", rollback_of="1")
     assert "nefia config diff --show-secrets files 1" in refusal.value.hint
+
+
+@pytest.mark.slow
+async def test_a_feature_can_refuse_a_push_for_what_it_changes(machines):
+    async def check(running, pushed, arriving):
+        added = {each.name for each in pushed} - {each.name for each in running}
+        raise Conflict(f"it adds {added}")
+
+    await machines.form("n1")
+    await machines.until(lambda: machines.starts)
+    machines.up["n1"].node.change_checks.append(check)
+    with (machines.directory("n1") / "nefia.yaml").open("a") as file:
+        file.write("  - {name: new, kind: command, run: ['true'], accept_local_data: []}\n")
+    with pytest.raises(NefiaError, match=r"it adds \{'new'\}"):
+        await machines.check("n1")
 
 
 @pytest.mark.parametrize(
