@@ -191,11 +191,7 @@ def rollback(setup: Setup, version: str | None, yes: bool, dry_run: bool, force:
     from nefia.config.push.bundle import repack
     from nefia.config.push.history import History
     from nefia.config.push.replaced_keys import with_present_keys
-    from nefia.config.push.rollback import (
-        for_rollback,
-        require_no_deleted_peer,
-        require_no_deleted_token,
-    )
+    from nefia.config.push.rollback import for_rollback, require_nothing_revoked
 
     _require_root()
     config = config_history.load_leniently(setup)
@@ -207,8 +203,7 @@ def rollback(setup: Setup, version: str | None, yes: bool, dry_run: bool, force:
     kept = history.find(name)
     as_kept = history.bundle(kept)
     if not force:
-        require_no_deleted_peer(config, as_kept)
-        require_no_deleted_token(config, as_kept)
+        require_nothing_revoked(config, as_kept)
     with_keys = with_present_keys(config, as_kept)
     if with_keys != as_kept:
         note(f"The hub's key of version {name} has been replaced, so the present key stays.")

@@ -14,7 +14,7 @@ from typing import assert_never
 
 from attrs import field, frozen
 
-from nefia.api.remarks.remark import Fault, KeyMissing
+from nefia.api.remarks.remark import KeyMissing
 from nefia.config import units
 from nefia.config.confinement import check_changed_commands, compared_confinement, undeclared_data
 from nefia.config.queue_worker import undeclared_workers
@@ -59,8 +59,9 @@ class ConfigKind:
     """The checks of files and programs, which a witness does not need."""
     advice: Callable[[Config], Iterable[str]] = lambda config: ()
     """Yields notes on settings that are valid but rarely intended."""
-    faults: Callable[[], Iterable[Fault]] = tuple
-    """The facts of this machine for which commands refuse it (`services.machine_faults`)."""
+    needed_here: Callable[[Sequence[ServiceConfig]], Iterable[KeyMissing]] = lambda services: ()
+    """Yields a fault for each key that it lacks, and that a fact of this machine calls for.
+    Commands refuse that (`services.machine_faults`), unless the service is carried over."""
     token_file: Path | None = None
     """The file whose deleted tokens a rollback must not bring back."""
     missing_keys: Callable[[], Iterable[KeyMissing]] = tuple
@@ -149,8 +150,7 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
             return ConfigKind(
                 checks=(services.check_units,),
                 host_checks=(services.check_container,),
-                missing_keys=partial(unit_data.missing_keys, service),
-                faults=partial(unit_data.faults, service),
+                needed_here=lambda _: unit_data.undeclared(service),
                 code_files=partial(units.files_of, service.unit),
                 may_mount=True,
             )
@@ -172,7 +172,7 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
                 checks=(reactor.check_single_reactor, reactor.check_rules),
                 host_checks=(reactor.check_reactor_files,),
                 advice=reactor.advice,
-                faults=partial(public_addresses.of_reactor, service),
+                needed_here=partial(public_addresses.of_reactor, service),
                 token_file=service.token_file,
                 command_lines=partial(reactor.command_lines, service),
                 code_files=partial(reactor.code_files, service),
@@ -202,17 +202,21 @@ def problems(configs: Iterable[ServiceConfig]) -> list[str]:
     return [each for service in configs for each in kind_of(service).problems()]
 
 
-def faults(configs: Iterable[ServiceConfig]) -> list[Fault]:
-    """Return the faults that the services' kinds find on this machine. Blocks."""
-    return [each for service in configs for each in kind_of(service).faults()]
+def needed_here(configs: Sequence[ServiceConfig]) -> Iterator[KeyMissing]:
+    """Yield the faults for which commands refuse these services on this machine. Blocks."""
+    for service in configs:
+        if service.origin is not Origin.CARRIED_OVER:
+            yield from kind_of(service).needed_here(configs)
 
 
 def missing_keys(configs: Iterable[ServiceConfig]) -> list[KeyMissing]:
     """Return a fault for each key that a service needs and lacks. Blocks."""
+    services = [*configs]
     found: list[KeyMissing] = []
-    for service in configs:
+    for service in services:
         found += unfenced_starts(service)
         found += kind_of(service).missing_keys()
+        found += kind_of(service).needed_here(services)
     return found
 
 

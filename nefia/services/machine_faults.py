@@ -53,7 +53,7 @@ def of_services(config: Config) -> Iterator[Fault]:
     yield from hook_links.missing_links(config.node_id, services)
     yield from check_scripts.script_faults(services)
     yield from portal.unprotected_ports(services)
-    yield from kinds.faults(services)
+    yield from kinds.needed_here(services)
     yield from unconfinable(services)
     yield from open_env_files(services)
     yield from unfenced.command_faults(services)

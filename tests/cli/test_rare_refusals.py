@@ -104,16 +104,15 @@ class TestARollback:
         stub(monkeypatch, config.config_history, "load_leniently")
         stub(monkeypatch, Setup, "call")
         stub(monkeypatch, history, "History")
-        stub(monkeypatch, rollback, "require_no_deleted_peer", "require_no_deleted_token")
+        stub(monkeypatch, rollback, "require_nothing_revoked")
         monkeypatch.setattr(rollback, "for_rollback", lambda *given: given[-1])
         monkeypatch.setattr(replaced_keys, "with_present_keys", lambda *given: given[-1])
         config.SignedPush.return_value.is_wanted.return_value = False
         history.History.return_value.why_unverified.return_value = ""
         return history.History.return_value
 
-    @pytest.mark.parametrize("check", ["require_no_deleted_peer", "require_no_deleted_token"])
-    def test_only_force_brings_back_what_was_revoked(self, check):
-        getattr(rollback, check).side_effect = Conflict("it would admit it again")
+    def test_only_force_brings_back_what_was_revoked(self):
+        rollback.require_nothing_revoked.side_effect = Conflict("it would admit it again")
         assert "admit it again" in run("config", "rollback", "3", "--yes").stderr
         config.SignedPush.assert_not_called()
         assert run("config", "rollback", "3", "--force").exit_code == 0

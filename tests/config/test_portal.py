@@ -52,7 +52,7 @@ def init(hub, url, cert, key):
         (f"{PLAIN}, on_failure: yield", "would let a failing portal move the tunnel"),
         (f"{PLAIN}, openid: {{{CLIENT}}}", "nobody could sign in"),
         (f"{PLAIN}, openid: {{{CLIENT}, admins: ['*']}}", "admins: has .* only in staff"),
-        (f"{PLAIN}, openid: {{{GOOGLE}, staff: ['*']}}", "anybody can make an account .* hd"),
+        (f"{PLAIN}, openid: {{{GOOGLE}, staff: ['*']}}", "make an account .* admins_claim"),
         (f"{PLAIN}, openid: {{{GITLAB}, staff: [a, '*']}}", "the path of your group"),
         (f"{PLAIN}, openid: {{{CLIENT}, staff: [a], groups: {{'*': b}}}}", "groups: has"),
         (f"{PLAIN}, openid: {{{CLIENT}, staff: [a], admins: [a], admins_claim: b}}", "one claim"),

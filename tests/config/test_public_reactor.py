@@ -7,7 +7,9 @@ import pytest
 from attrs import evolve
 
 from nefia.api.remarks.reactor import ReactorPublicWithoutTLS
+from nefia.api.remarks.remark import KeyMissing
 from nefia.config.schema.reactor import ReactorConfig
+from nefia.config.schema.service_base import Origin
 from nefia.config.validation.public_addresses import of_reactor
 from nefia.linux import netlink
 from nefia.services import machine_faults
@@ -37,12 +39,12 @@ def give_machine(monkeypatch, *addresses):
 )
 def test_the_public_address_of_the_listener_is_named(monkeypatch, listen, own, named):
     give_machine(monkeypatch, own)
-    assert [it.address for it in of_reactor(evolve(REACTOR, listen=listen))] == named
+    assert [it.address for it in of_reactor(evolve(REACTOR, listen=listen), [])] == named
 
 
 def test_a_certificate_settles_it(monkeypatch):
     give_machine(monkeypatch, PUBLIC)
-    assert [*of_reactor(evolve(REACTOR, tls_cert_file=Path("/a.pem")))] == []
+    assert [*of_reactor(evolve(REACTOR, tls_cert_file=Path("/a.pem")), [])] == []
 
 
 def test_commands_refuse_it_and_status_has_it(monkeypatch, tmp_path):
@@ -50,4 +52,25 @@ def test_commands_refuse_it_and_status_has_it(monkeypatch, tmp_path):
     config = evolve(loaded(tmp_path, ""), services=(REACTOR,))
     fault = ReactorPublicWithoutTLS("events", PUBLIC)
     assert [*machine_faults.of_services(config)] == [fault]
+    assert eligibility._may_have_remarks(REACTOR)
     assert eligibility._remarks_on("n1", config.services) == [fault]
+
+
+def test_a_standby_counts_the_virtual_ips_and_a_firewall_can_be_declared(monkeypatch, tmp_path):
+    give_machine(monkeypatch)
+    address = f"{{name: ip, kind: address, address: {PUBLIC}/32, interface: lo}}"
+    config = loaded(
+        tmp_path, f"ignore_warnings: [reactor_public_without_tls]\nservices: [{address}]"
+    )
+    config = evolve(config, services=(*config.services, REACTOR))
+    faults = [*machine_faults.of_services(config)]
+    assert faults == [ReactorPublicWithoutTLS("events", PUBLIC)]
+    assert machine_faults.sentences(config, faults) == []
+
+
+def test_a_reactor_from_before_the_upgrade_goes_on_with_the_fault(monkeypatch, tmp_path):
+    give_machine(monkeypatch, PUBLIC)
+    config = evolve(loaded(tmp_path, ""), services=(evolve(REACTOR, origin=Origin.CARRIED_OVER),))
+    assert [*machine_faults.of_services(config)] == []
+    [fault] = eligibility._remarks_on("n1", config.services)
+    assert isinstance(fault, KeyMissing)

@@ -23,7 +23,7 @@ from nefia.config.push import installation, uncopied
 from nefia.config.push.bundle import Bundle
 from nefia.config.push.plan import PushPlan
 from nefia.config.push.replaced_keys import path_here
-from nefia.config.push.rollback import require_no_deleted_peer
+from nefia.config.push.rollback import require_nothing_revoked
 from nefia.config.schema.service_base import Origin
 from nefia.config.service_files import File
 from nefia.config.tunnel import moved_peers
@@ -193,7 +193,7 @@ def test_a_rollback_looks_for_deleted_peers_only_in_tunnel_files_that_are_here(t
     (tmp_path / "notes.txt").touch()
     file = File(f"[Peer]\nPublicKey = {FAY}\n".encode(), 0o600)
     kept = Bundle(b"", "/etc/nefia", "", {"/etc/nefia/notes.txt": file, "/gone/wg0.conf": file})
-    require_no_deleted_peer(config, kept)
+    require_nothing_revoked(config, kept)
     assert path_here(config, kept, "/gone/wg0.conf") == Path("/gone/wg0.conf")
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from nefia.api.remarks.confinement import UnitDataNotDeclared
 from nefia.config import carried_over, units
-from nefia.config.kinds import faults, missing_keys
+from nefia.config.kinds import missing_keys
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.services import machine_faults
 from nefia.services.checks import eligibility
@@ -46,7 +46,7 @@ def test_any_of_the_keys_settles_it(tmp_path, key):
 
 
 def test_a_unit_without_a_state_directory_needs_no_key():
-    assert faults([SystemdConfig(name="web", unit="web.service")]) == []
+    assert missing_keys([SystemdConfig(name="web", unit="web.service")]) == []
 
 
 def test_a_unit_from_before_the_upgrade_goes_on_until_its_settings_change(tmp_path):

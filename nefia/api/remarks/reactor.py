@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nefia.api.fields import Public
-from nefia.api.remarks.remark import MachineFault, StatusWarning
+from nefia.api.remarks.remark import KeyMissing, MachineFault, StatusWarning
 from nefia.base.text import format_size
 
 
@@ -48,14 +48,13 @@ class ReactorCertificateExpires(StatusWarning, tag="reactor_certificate_expires"
     advice = "renew {file}, then nefia config push"
 
 
-class ReactorPublicWithoutTLS(MachineFault, tag="reactor_public_without_tls"):
+class ReactorPublicWithoutTLS(KeyMissing, MachineFault, tag="reactor_public_without_tls"):
     """The Reactor has no certificate, and listens on an address of the internet."""
 
     headline = "the Reactor's tokens may cross the internet in plain text"
     remedy = (
-        "Give the Reactor `tls_cert_file` and `tls_key_file`, or let it listen on a private "
-        "address. If a firewall admits only a private network, add this code to `ignore_warnings` "
-        "instead."
+        "Give the Reactor `tls_cert_file` and `tls_key_file`, and the beacons `wss://` URLs. If a "
+        "firewall admits only a private network, add this code to `ignore_warnings` instead."
     )
     service: Public[str]
     address: Public[str]
@@ -64,7 +63,10 @@ class ReactorPublicWithoutTLS(MachineFault, tag="reactor_public_without_tls"):
         "{service} listens on the public address {address} without TLS, so anybody on the way can "
         "read a token, and set off its rules"
     )
-    advice = "add tls_cert_file and tls_key_file, or listen on a private address"
+    advice = (
+        "add tls_cert_file and tls_key_file, and give the beacons wss:// URLs. If a firewall "
+        "admits only a private network, add this code to ignore_warnings instead"
+    )
 
 
 class SenderOverShare(StatusWarning, tag="reactor_sender_over_share"):

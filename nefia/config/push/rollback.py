@@ -6,11 +6,14 @@ command signs the result and the daemon builds it again, so both must get the sa
 
 from __future__ import annotations
 
+import os
 import re
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
 from msgspec.structs import replace
+from ruamel.yaml.error import YAMLError
 
 from nefia.base.encodings import decode_text
 from nefia.base.errors import Conflict, InvalidConfiguration
@@ -18,6 +21,7 @@ from nefia.base.text import listed
 from nefia.config.alert_channels import FILE_NAME, read_channels
 from nefia.config.kinds import kind_of
 from nefia.config.parsing.reactor_files import tokens_in
+from nefia.config.parsing.services_block import services_in
 from nefia.config.push.bundle import Bundle
 from nefia.config.push.history import History
 from nefia.config.push.replaced_keys import path_here, with_present_keys
@@ -32,41 +36,48 @@ def for_rollback(config: Config, history: History, kept: Bundle) -> Bundle:
     return with_present_channels(config, history, with_present_keys(config, kept))
 
 
-def require_no_deleted_peer(config: Config, kept: Bundle) -> None:
-    """Raise Conflict if a version has a peer that its tunnel's file has lost since.
+def require_nothing_revoked(config: Config, kept: Bundle) -> None:
+    """Raise Conflict if a version has a peer or a token that was deleted from its file since.
 
     Deleting a leaver's [Peer] revokes their access, which the rollback of another change must not
-    give back. The present file is only searched, since it may be why the operator rolls back.
+    give back. The present files are only searched, since they may be why the operator rolls back.
     """
+    if found := [*_deleted_peers(config, kept), *_deleted_tokens(config, kept)]:
+        raise Conflict(
+            f"this version would {', and '.join(found)}",
+            hint="undo the change by hand and push, or add --force if they may come back",
+        )
+
+
+def _deleted_peers(config: Config, kept: Bundle) -> Iterator[str]:
     for name, file in kept.files.items():
         path = path_here(config, kept, name)
         if path.suffix != ".conf" or not path.is_file():
             continue
-        deleted = _public_keys(file.content) - _public_keys(File.read(path).content)
-        if deleted:
-            raise Conflict(
-                f"this version would admit peers again that {path} no longer has: "
-                f"{listed(sorted(deleted))}",
-                hint="undo the change by hand and push, or add --force if they may come back",
-            )
+        if deleted := _public_keys(file.content) - _public_keys(File.read(path).content):
+            yield f"admit peers again that {path} no longer has: {listed(sorted(deleted))}"
+
+
+def _deleted_tokens(config: Config, kept: Bundle) -> Iterator[str]:
+    in_use = next(filter(None, (kind_of(each).token_file for each in config.services)), None)
+    for name in _token_files(kept):
+        path = in_use or path_here(config, kept, name)
+        if name not in kept.files or not path.is_file():
+            continue
+        if deleted := tokens_in(kept.files[name].content) - tokens_in(File.read(path).content):
+            yield f"accept tokens again that {path} no longer has, {len(deleted)} in all"
+
+
+def _token_files(kept: Bundle) -> list[str]:
+    """The version has to name them, since an invalid nefia.yaml is loaded without services."""
+    with suppress(YAMLError, AttributeError, TypeError):  # The check refuses such a version.
+        named = filter(None, (each.get("token_file") for each in services_in(kept.services)))
+        return [os.path.normpath(os.path.join(kept.directory, each)) for each in named]
+    return []
 
 
 def _public_keys(content: bytes) -> set[str]:
     return set(_PUBLIC_KEY.findall(decode_text(content, "replace")))
-
-
-def require_no_deleted_token(config: Config, kept: Bundle) -> None:
-    """Raise Conflict if a version has a token that the Reactor's file has lost since."""
-    token_files = {kind_of(each).token_file for each in config.services}
-    for name, file in kept.files.items():
-        path = path_here(config, kept, name)
-        if path not in token_files or not path.is_file():
-            continue
-        if tokens_in(file.content) - tokens_in(File.read(path).content):
-            raise Conflict(
-                f"this version would accept a token again that {path} no longer has",
-                hint="undo the change by hand and push, or add --force if it may come back",
-            )
 
 
 def with_present_channels(config: Config, history: History, kept: Bundle) -> Bundle:

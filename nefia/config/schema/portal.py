@@ -199,7 +199,7 @@ class OpenIdConfig:
             _VALUES,
             "",
             'People with one of these values manage their own devices. `"*"` admits everybody '
-            "whom the provider signs in.",
+            "whom the provider signs in, and is refused for public ones such as Google.",
         ),
     )
     groups: tuple[tuple[str, str], ...] = field(

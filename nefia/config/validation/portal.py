@@ -23,8 +23,14 @@ from nefia.config.validation.findings import Finding, services_of_kind
 
 FIRST_UNPRIVILEGED_PORT = 1024
 PUBLIC_ISSUERS = {
-    "https://accounts.google.com": "write claim: hd, and your Workspace domain",
+    "https://accounts.google.com": (
+        "write your Workspace domain, with claim: hd and admins_claim: email, or list your "
+        "people's addresses, with claim: email"
+    ),
     "https://gitlab.com": "write the path of your group",
+    "https://login.microsoftonline.com/9188040d-6c67-4c5b-b112-36a304b66dad/v2.0": (
+        "use the issuer of your own tenant"
+    ),
 }
 """The providers at which anybody can make an account, each with the way to admit only your own."""
 

@@ -3,13 +3,15 @@ and the Reactor's tokens."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from ipaddress import ip_address
 
 from nefia.api.remarks.public_addresses import PublicName
 from nefia.api.remarks.reactor import ReactorPublicWithoutTLS
 from nefia.base.text import ip_of, is_public, parse_address
 from nefia.config.schema.reactor import ReactorConfig
+from nefia.config.schema.service_base import ServiceBase
 from nefia.config.schema.top_level import ClusterConfig, Config
 from nefia.config.validation.findings import Finding
 from nefia.config.validation.loopback_names import LookUp, system_look_up
@@ -46,21 +48,24 @@ def _hosts(cluster: ClusterConfig) -> Iterator[tuple[str, str]]:
             yield f"cluster.{key}", parse_address(address)[0]
 
 
-def of_reactor(reactor: ReactorConfig) -> Iterator[ReactorPublicWithoutTLS]:
+def of_reactor(
+    reactor: ReactorConfig, services: Iterable[ServiceBase]
+) -> Iterator[ReactorPublicWithoutTLS]:
     """Yield a fault if the Reactor has no certificate, and a public address. Blocks."""
     if reactor.is_beyond_loopback and reactor.tls_cert_file is None:
         host, _ = parse_address(reactor.listen)
-        if address := next(filter(is_public, _addresses_of(host)), None):
+        if address := next(filter(is_public, _addresses_of(host, services)), None):
             yield ReactorPublicWithoutTLS(reactor.name, address)
 
 
-def _addresses_of(host: str) -> list[str]:
-    """Return the addresses of a listener that is bound to `host`. `::` takes only IPv6."""
+def _addresses_of(host: str, services: Iterable[ServiceBase]) -> list[str]:
+    """Return the addresses that a listener on `host` has on the leader. `::` takes only IPv6."""
     from nefia.linux.netlink import named_addresses
 
     ip = ip_of(host)
     if ip is None or not ip.is_unspecified:
         return system_look_up(host)
+    own = [ip_address(each) for service in services for each in service.ips]
     with suppress(OSError):
-        return [str(own.ip) for _, _, own in named_addresses() if own.version == ip.version]
-    return []
+        own += [address.ip for _, _, address in named_addresses()]
+    return [str(each) for each in own if each.version == ip.version]

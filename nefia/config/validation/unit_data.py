@@ -9,23 +9,11 @@ from collections.abc import Iterator
 
 from nefia.api.remarks.confinement import UnitDataNotDeclared
 from nefia.config import units
-from nefia.config.schema.service_base import Origin
 from nefia.config.schema.systemd import SystemdConfig
 
 
-def missing_keys(service: SystemdConfig) -> Iterator[UnitDataNotDeclared]:
-    """Yield the fault with which a unit goes on if it is carried over. Blocks."""
-    if service.origin is Origin.CARRIED_OVER:
-        yield from _undeclared(service)
-
-
-def faults(service: SystemdConfig) -> Iterator[UnitDataNotDeclared]:
-    """Yield the same fault for any other unit, which commands then refuse. Blocks."""
-    if service.origin is not Origin.CARRIED_OVER:
-        yield from _undeclared(service)
-
-
-def _undeclared(service: SystemdConfig) -> Iterator[UnitDataNotDeclared]:
+def undeclared(service: SystemdConfig) -> Iterator[UnitDataNotDeclared]:
+    """Yield a fault if the unit has a state directory, and the service no data key. Blocks."""
     if service.has_data_key:
         return
     for shown in units.show_recent(service.unit, "StateDirectory"):

@@ -29,7 +29,7 @@ from nefia.base.text import printable
 from nefia.config import ServiceConfig
 from nefia.config.confinement import unconfinable
 from nefia.config.files.sparing import data_in_files
-from nefia.config.kinds import faults, missing_keys, problems
+from nefia.config.kinds import missing_keys, problems
 from nefia.config.schema.service_base import Origin
 from nefia.config.service_files import files_in_keys
 from nefia.config.validation.check_scripts import script_faults
@@ -409,7 +409,7 @@ class EligibilityCheck:
 
 
 def _may_have_remarks(service: ServiceConfig) -> bool:
-    keys = (*NEEDED_TO_START, "can_run", "rules", "units")
+    keys = (*NEEDED_TO_START, "can_run", "rules", "listen", "units")
     runs_programs = any(getattr(service, key, ()) for key in keys)
     is_old = service.origin is not Origin.NEW
     has_settings = bool(service.env or service.all_files)
@@ -425,7 +425,6 @@ def _remarks_on(node_id: str, services: Sequence[ServiceConfig]) -> list[Remark]
         *command_faults(services, is_fresh=False),
         *open_env_files(services),
         *unprotected_ports(services),
-        *faults(services),
         *missing_keys(services),
         *unconfinable(services),
     ]
