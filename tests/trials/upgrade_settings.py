@@ -249,6 +249,23 @@ ACCEPTED = {
             ]
         ),
     ),
+    "unit-with-state": Accepted(
+        Change(
+            files={f"{UNITS}/wiki.service": f"{SLEEPER}StateDirectory=wiki\n"},
+            on_each="systemctl daemon-reload",
+            services=[unit("wiki", "wiki.service")],
+        ),
+        fault="unit_data_not_declared",
+        cure=Change(services=[unit("wiki", "wiki.service") | NO_DATA]),
+    ),
+    "public-reactor": Accepted(
+        Change(
+            on_each="ip address add 11.0.0.9/32 dev lo",
+            services=[reactor("0.0.0.0", token_file=TOKENS)],
+        ),
+        fault="reactor_public_without_tls",
+        cure=Change(on_each="ip address delete 11.0.0.9/32 dev lo"),
+    ),
     "readable-file": Accepted(
         Change(
             on_each="chmod 644 /etc/nefia/nefia.yaml",
