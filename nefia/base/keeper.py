@@ -22,7 +22,12 @@ from collections.abc import Collection
 from contextlib import suppress
 
 from nefia.base import procfs
-from nefia.base.linux import become_subreaper, set_process_title, signal_at_parents_death
+from nefia.base.linux import (
+    become_subreaper,
+    set_process_title,
+    set_thread_name,
+    signal_at_parents_death,
+)
 
 TITLE = "nefia keeper"
 REPORT = struct.Struct("i")
@@ -41,6 +46,9 @@ def fork_command(reports: int, parent: int) -> None:
     become_subreaper()
     signal_at_parents_death(signal.SIGCHLD)
     gc.disable()  # A finalizer could close a descriptor whose number has been reused.
+    # The names of Trio's threads have spaces. Python then misreads the number of threads in
+    # /proc/self/stat, and warns of the fork. That takes a lock, and with `-W error` it raises.
+    set_thread_name(b"nefia")
     if command := os.fork():
         try:
             _keep(command, reports, parent)

@@ -13,6 +13,7 @@ _SYS_PIDFD_OPEN = 434
 _CLONE_NEWNET = 0x40000000
 # linux/prctl.h
 _PR_SET_PDEATHSIG = 1
+_PR_SET_NAME = 15
 _PR_SET_CHILD_SUBREAPER, _PR_GET_CHILD_SUBREAPER = 36, 37
 
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -76,6 +77,11 @@ def set_process_title(title: str) -> None:
     fields = Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()
     start, end = map(int, fields[45:47])  # arg_start and arg_end: proc_pid_stat(5)
     ctypes.memmove(start, title.encode().ljust(end - start, b"\0"), end - start - 1)
+
+
+def set_thread_name(name: bytes) -> None:
+    """Replace this thread's name in /proc, which a forked child inherits."""
+    checked(_libc.prctl(_PR_SET_NAME, name, 0, 0, 0))
 
 
 def signal_at_parents_death(number: int) -> None:
