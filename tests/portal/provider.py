@@ -90,8 +90,8 @@ class FakeProvider(Opened):
         return {"code": code, "state": request["state"], "iss": self.issuer}
 
     def sign(self, claims: dict[str, Any]) -> str:
-        key, algorithm = private_key(self.signer), self.signer.split()[0]
-        return jwt.PyJWS().encode(json.dumps(claims).encode(), key, algorithm, {"kid": self.signer})
+        key = jwt.Key.load(private_key(self.signer), self.signer.split()[0])
+        return jwt.PyJWS().encode(json.dumps(claims).encode(), key, headers={"kid": self.signer})
 
     def answer(self, path: str, authorization: str, form: dict[str, str]) -> Answer:
         self.asked[path] += 1

@@ -70,7 +70,7 @@ async def test_several_audiences_and_a_slightly_wrong_clock_are_accepted(fake):
 
 @pytest.mark.parametrize(("algorithm", "key"), [("none", None), ("HS256", SECRET * 2)])
 async def test_a_token_needs_a_signature_by_a_key_pair(fake, algorithm, key):
-    fake.sign = lambda claims: jwt.encode(claims, key, algorithm)
+    fake.sign = lambda claims: jwt.encode(claims, key and jwt.Key.load(key, algorithm), algorithm)
     with pytest.raises(Refused, match=f"algorithm is {algorithm}"):
         await sign_in(fake)
 
