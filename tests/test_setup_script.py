@@ -10,7 +10,7 @@ from tests import ROOT
 
 TOO_OLD = "exit 1"
 WITHOUT_VENV = 'case "$2" in *ensurepip*) exit 1; esac'
-FIT = '[ "$1" = -c ] || { echo "chosen: ${0##*/}" >&2; exit 1; }'
+FIT = '[ "$1" = -c ] && echo "$0" || { echo "chosen: ${0##*/}" >&2; exit 1; }'
 """It passes the script's checks, and then stops it before anything is installed."""
 
 
@@ -32,6 +32,7 @@ def said_by_setup(directory: Path, pythons: dict[str, str], **variables: str) ->
     ("pythons", "said"),
     [
         ({"python3": FIT, "python3.12": FIT}, "chosen: python3\n"),
+        ({"python3": FIT, "python3.15": FIT}, "chosen: python3.15\n"),
         ({"python3": TOO_OLD, "python3.12": FIT}, "chosen: python3.12\n"),
         ({"python3": TOO_OLD}, "dnf install python3.12"),
         ({}, "needs Python 3.11 or newer"),

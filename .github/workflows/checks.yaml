@@ -25,10 +25,13 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version-file: .python-version
       - name: Let other users reach the checkout, since some tests run nefia as nobody
         run: chmod o+x "$HOME"
       - name: Run the landing check as root, which its network namespaces need
-        run: sudo .ci/run
+        run: sudo env "PATH=$PATH" .ci/run
 
   stages:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
@@ -66,10 +69,14 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version: |
-            3.14
-            3.13
-            3.12
             3.11
+            3.12
+            3.13
+            3.14
+            3.15
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - name: Let other users reach the checkout, since some tests run nefia as nobody
         run: chmod o+x "$HOME"
       - name: Run the stage as root

@@ -85,6 +85,7 @@ def test_a_failure_at_any_step_leaves_the_old_version(pair: Pair, monkeypatch, c
     assert current(pair.config, new)[0].entries == new[0].entries
 
 
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 @pytest.mark.parametrize("renames", range(8))
 def test_installing_again_finishes_after_a_crash(pair: Pair, renames: int) -> None:
     pair.change_everything()

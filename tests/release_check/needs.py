@@ -77,8 +77,8 @@ def npm(package: str, version: str) -> tuple[Need, ...]:
 
 
 def _has_recent_node() -> bool:
-    """oidc-provider calls `URL.parse`."""
-    return not subprocess.run(["env", "node", "-e", "process.exit(URL.parse ? 0 : 1)"]).returncode
+    script = "process.exit(parseInt(process.versions.node) >= 26 ? 0 : 1)"
+    return not subprocess.run(["env", "node", "-e", script]).returncode
 
 
 def _has_freezer() -> bool:
@@ -117,10 +117,8 @@ LEMONLDAP = (
     *map(library, ("liblemonldap-ng-portal-perl", "libdbd-sqlite3-perl", "libio-string-perl")),
     *map(library, ("libgd-securityimage-perl", "libimage-magick-perl", "libstring-random-perl")),
 )
-OIDC_PROVIDER = (
-    *npm("oidc-provider", "9"),
-    Need("Node.js 20.18 or later, which Debian 12 lacks", _has_recent_node),
-)
+NODE = Need("Node.js 26, which Debian lacks", _has_recent_node)
+OIDC_PROVIDER = (*npm("oidc-provider", "9"), NODE)
 SPIN = (debian("spin"), debian("gcc"), library("libc6-dev"))
 SUITE = (
     *NETWORK,
@@ -130,6 +128,7 @@ SUITE = (
     debian("chromium"),
     debian("groff-base", "groff"),
     debian("pebble"),
-    *npm("@modelcontextprotocol/inspector", "0.22.0"),
+    *npm("@modelcontextprotocol/inspector", "2.19.0"),
+    NODE,
 )
 """scripts/setup-system installs the other tools of pytest's tests, whose skips name them."""

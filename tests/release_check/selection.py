@@ -40,7 +40,7 @@ GATE = (
     "rest",
     "queue",
     "disks:short",
-    "python-3.14:short",
+    "python-3.11:short",
     "seeds-daemon:short",
     "seeds-kv:short",
     "seeds-workers:short",

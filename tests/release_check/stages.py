@@ -77,7 +77,7 @@ TESTS = (
             ],
             SUITE,
         )
-        for version in ("3.12", "3.13", "3.14")
+        for version in ("3.11", "3.12", "3.13", "3.14")
     ),
     Stage(
         "lowest",
@@ -89,7 +89,7 @@ TESTS = (
     ),
     Stage(
         "newest",
-        [f"{OTHER_PYTHON} 3.11 --newest {PARALLEL} {{{VERSION_SENSITIVE}|{EVERY_DEPENDENCY}}}"],
+        [f"{OTHER_PYTHON} 3.15 --newest {PARALLEL} {{{VERSION_SENSITIVE}|{EVERY_DEPENDENCY}}}"],
         SUITE,
     ),
     *shards("mutants", 4, "tests.mutants.run --jobs 1 --shard $I/{200|$N}", NETWORK),

@@ -52,7 +52,7 @@ done
 EMPTY_PACKAGE = (
     "Package: nefia\nVersion: 0\nArchitecture: all\nMaintainer: none\nDescription: empty\n"
 )
-NEWEST_PYTHON = "3.14"
+NEWEST_PYTHON = "3.15"
 
 
 def copy_checkout(root: Path) -> None:

@@ -15,7 +15,7 @@ from tests.lab.daemon import PATIENT, Daemon
 from tests.release_check.other_python import LOCKED, UV, find
 from tests.state.any_python import UnicodeChoices, stories
 
-VERSIONS = ("3.11", "3.14")
+VERSIONS = ("3.11", "3.15")
 PUSHES = 300
 
 

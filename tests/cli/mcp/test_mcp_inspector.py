@@ -1,6 +1,6 @@
 """`nefia mcp serve` with another implementation's client: the MCP inspector's command line.
 
-It is on npm and needs Node 22: `npm install -g @modelcontextprotocol/inspector@0.22.0`. The tests
+It is on npm: `npm install -g @modelcontextprotocol/inspector@2.19.0`. The tests
 are skipped where `mcp-inspector` is not on the PATH.
 """
 

@@ -313,6 +313,7 @@ def die_at(step: int) -> None:
 
 
 @pytest.mark.release
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_a_crash_at_any_step_leaves_the_old_or_the_new(tmp_path: Path) -> None:
     """All steps before `LogFiles.recover` only read, and none follows it."""
     config = trio.run(survivor, tmp_path, "a", 3)
