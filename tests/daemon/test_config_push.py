@@ -52,8 +52,11 @@ async def roll_back(config, member):
     await config("push", "--yes")
     path = trio.Path(member.setup.config)
     await path.write_text((await path.read_text()).replace('"reactor"', '"reaktor"'))
+    # The first token may have been replaced because it was stolen.
+    assert "would accept tokens again" in (await config("rollback", "--yes")).stderr
+    assert token.read_text() == wrong
     assert "Version 3 is in force on node-1, node-2, node-3, with the files of version 1." in (
-        (await config("rollback", "--yes")).stdout
+        (await config("rollback", "--yes", "--force")).stdout
     )
     assert token.read_text() == TOKEN
     listed = json.loads((await config("history", "-o", "json")).stdout)["versions"]
@@ -65,7 +68,7 @@ async def roll_back(config, member):
         ("0", "", False, False),
     ]
     assert "in force, rollback to 1" in (await config("history")).stdout
-    assert "rollback 2.1 on this" in (await config("rollback", "2", "--dry-run")).stdout
+    assert "rollback 2.1 on this" in (await config("rollback", "2", "--dry-run", "--force")).stdout
     refused = await config("rollback", "0", "--yes")
     assert "service r: removed" in refused.stdout
     assert "version 0 is not verified" in refused.stderr

@@ -20,6 +20,8 @@ from tests.lab.cluster import new_cluster
 from tests.lab.daemon import PATIENT, Daemon
 
 INSPECTOR = shutil.which("mcp-inspector")
+TOOL_HAS_FAILED = 5
+"""The inspector's exit code for a result with `isError`."""
 SECONDS = 60.0
 
 pytestmark = [
@@ -50,7 +52,7 @@ def inspect(daemon: Daemon, method: str, *options: str, serve: tuple[str, ...] =
         timeout=SECONDS,
         check=False,
     )
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert done.returncode in (0, TOOL_HAS_FAILED), done.stdout + done.stderr
     return json.loads(done.stdout)
 
 
@@ -77,9 +79,8 @@ def test_a_session(daemon: Daemon) -> None:
 
 
 def test_read_only(daemon: Daemon) -> None:
-    refused = inspect(
-        daemon, "tools/call", "--tool-name", "nefia.cluster.init", serve=("--read-only",)
-    )
-    assert refused["isError"] is True
-    assert refused["content"][0]["text"].startswith("permission: ")
-    assert daemon.status()["state"] == "Uninitialized"
+    """The inspector calls no tool that is not listed. test_mcp_server.py tries that."""
+    tools = inspect(daemon, "tools/list", serve=("--read-only",))["tools"]
+    names = {each["name"] for each in tools}
+    assert "nefia.cluster.status" in names
+    assert "nefia.cluster.init" not in names
