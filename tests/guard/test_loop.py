@@ -84,6 +84,8 @@ def test_a_detached_process_ends_with_its_service_and_other_services_stay(
     assert running.start(shell(detaching(other), name="other")) == ""
     ours = [pid_in(one), pid_in(tmp_path / "one.main")]
     theirs = [pid_in(other), pid_in(tmp_path / "other.main")]
+    # During an exec, /proc shows no environment. The process would then end only with the tenure.
+    until(lambda: Path(f"/proc/{ours[0]}/cmdline").read_text().startswith("sleep"), "its exec")
     assert running.stop("one") == ""
     assert not any(lives(pid) for pid in ours)
     assert all(lives(pid) for pid in theirs)
