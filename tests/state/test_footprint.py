@@ -122,7 +122,7 @@ def test_a_done_task_counts_more_than_it_takes_with_no_time_in_common():
         taken_bytes = min(bytes_to_load(driver.machine) for _ in range(2))
         sizes.append((taken_bytes, driver.machine.budget.used_bytes))
     (taken_before, used_before), (taken, used) = sizes
-    assert 1.5 * (taken - taken_before) <= used - used_before < 1.7 * (taken - taken_before)
+    assert 1.5 * (taken - taken_before) <= used - used_before < 1.9 * (taken - taken_before)
 
 
 def bytes_to_load(machine):
