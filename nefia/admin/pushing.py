@@ -21,7 +21,7 @@ from nefia.api.values import (
     Json,
     from_json,
 )
-from nefia.base.errors import InvalidArgument, NefiaError, OutcomeUnknown, TooLarge
+from nefia.base.errors import Conflict, InvalidArgument, NefiaError, OutcomeUnknown, TooLarge
 from nefia.base.text import is_printable, nesting
 
 BATCH_TASKS = 1_000
@@ -151,6 +151,8 @@ def _stopped(error: NefiaError, ids: list[str], request_id: str) -> NefiaError:
     if ids:
         fields["message"] = f"after {len(ids)} tasks were pushed: {error.message}"
         fields["changed"] = error.changed or True
-    if ids or isinstance(error, OutcomeUnknown):
+    if ids and isinstance(error, Conflict):  # A repeat would get the same refusal.
+        fields["hint"] = f"to go on, push the tasks from payloads[{len(ids)}] in a new call"
+    elif ids or isinstance(error, OutcomeUnknown):
         fields["hint"] = f"to go on, repeat the call with request_id={request_id!r}"
     return NefiaError.from_json(fields)

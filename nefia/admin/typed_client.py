@@ -102,7 +102,10 @@ class Client:
         max_attempts: int | None = None,
         request_id: str | None = None,
     ) -> Task:
-        """Add a task. If the queue has a task with this `key` already, return that one."""
+        """Add a task. If the queue has a task with this `key` already, return that one.
+
+        Raises Conflict if that task has another payload or host.
+        """
         push = api.QueuePush(
             payload=Json.of(payload),
             queue=api.DEFAULT_QUEUE if queue is None else queue,

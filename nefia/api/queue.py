@@ -267,7 +267,8 @@ class TaskParams(Params):
     """How long until the task is ready."""
     key: str = ""
     """A key for deduplication. Until 24 h after the task has finished, another push with this key
-    changes nothing and returns the task."""
+    changes nothing and returns the task. If that push has another host, or another payload and no
+    `period`, it gets `conflict`, and none of its tasks is added."""
     max_attempts: Integer = DEFAULT_MAX_ATTEMPTS
     """How often the task is tried before it is dead."""
 

@@ -1,18 +1,11 @@
 """`nefia.Client.push_many`, against the real parser and the real state machine."""
 
-from contextlib import contextmanager
-
 import pytest
 
 import nefia
 from nefia.admin import kept_connections, pushing, typed_client
-from nefia.admin.actions.table import COMMANDS
-from nefia.admin.views import Views
 from nefia.state import limits
-from nefia.state.commands import validate
-from nefia.state.records import unless_refused
-from tests.cli.fake_daemon import FakeDaemon
-from tests.state.state_driver import Driver
+from tests.admin.real_queue import queue_in
 
 
 @pytest.fixture(autouse=True)
@@ -25,32 +18,6 @@ def _short_pauses_and_no_leftovers(monkeypatch):
 @pytest.fixture
 def small_batches(monkeypatch):
     monkeypatch.setattr(pushing, "BATCH_TASKS", 2)
-
-
-@contextmanager
-def queue_in(directory, lost=(), refused=()):
-    """Yield a client and its state. The answers to the requests `lost`, counted from 1, get lost.
-    The requests `refused` find the state full."""
-    driver = Driver()
-    action = COMMANDS["queue_push"]
-    requests = []
-
-    def push(request):
-        requests.append(request)
-        if len(requests) in refused:
-            return nefia.Overloaded("the state is full")
-        try:
-            command = action.command(None, request)
-            validate(command, request.request_id)
-            outcome = unless_refused(driver.do(command, request.request_id))
-        except nefia.NefiaError as error:
-            return error
-        if len(requests) in lost:
-            return nefia.OutcomeUnknown("no answer")
-        return action.view(Views(0), request, outcome)
-
-    with FakeDaemon(directory, is_exact=True, queue_push=push):
-        yield nefia.Client(directory / "admin.sock"), driver.machine
 
 
 def payloads_in(machine):
@@ -72,7 +39,8 @@ def test_the_tasks_get_their_options_and_their_order(tmp_path, small_batches):
 def test_a_key_in_use_gives_the_id_of_its_task(tmp_path, small_batches):
     with queue_in(tmp_path) as (client, machine):
         client.push("first", key="a")
-        assert client.push_many([1, 2, 3, 4], keys=["b", "a", None, "b"]) == ["2", "1", "3", "2"]
+        ids = client.push_many([1, "first", 3, 1], keys=["b", "a", None, "b"])
+    assert ids == ["2", "1", "3", "2"]
     assert payloads_in(machine) == [b'"first"', b"1", b"3"]
 
 
@@ -82,7 +50,8 @@ def test_keys_whose_tasks_are_too_large_for_one_batch(tmp_path, monkeypatch):
         for key in "abcde":
             client.push("x" * 10_000, key=key)
         for _ in range(2):
-            ids = client.push_many(range(7), keys=[None, *"abcde", None], request_id="r")
+            payloads = [0, *["x" * 10_000] * 5, 6]
+            ids = client.push_many(payloads, keys=[None, *"abcde", None], request_id="r")
             assert ids == ["6", "1", "2", "3", "4", "5", "7"]
     assert len(payloads_in(machine)) == 7
 
@@ -160,4 +129,23 @@ def test_unusual_values_come_back_as_they_were(tmp_path):
     payload = ["\ud800", "\N{GRINNING FACE}", 10**30, -(2**64), 1e-7, 0.1, {"": None}]
     with queue_in(tmp_path) as (client, _):
         client.push_many([payload], keys=["a"])
-        assert client.push(None, key="a").payload == payload
+        assert client.push(payload, key="a").payload == payload
+
+
+def test_a_used_key_with_another_payload_raises(tmp_path):
+    with queue_in(tmp_path) as (client, machine):
+        first = client.push({"invoice": 7}, key="k")
+        assert client.push({"invoice": 7}, key="k").id == first.id
+        with pytest.raises(nefia.Conflict, match='Task 1 has the key "k" and another payload'):
+            client.push({"invoice": 8}, key="k")
+    assert len(payloads_in(machine)) == 1
+
+
+def test_after_a_conflict_of_keys_the_error_says_where_to_go_on(tmp_path, small_batches):
+    with queue_in(tmp_path) as (client, machine):
+        with pytest.raises(nefia.Conflict) as raised:
+            client.push_many([0, 1, 2, 3], keys=["a", "b", None, "a"])
+        assert raised.value.details["pushed"] == ["1", "2"]
+        assert "payloads[2]" in raised.value.hint
+        client.push_many([2, 3], keys=[None, "c"])
+    assert payloads_in(machine) == [b"0", b"1", b"2", b"3"]

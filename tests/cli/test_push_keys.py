@@ -4,43 +4,46 @@ import json
 
 import pytest
 
-from tests.cli.fake_daemon import TASK, FakeDaemon, run
+from tests.admin.real_queue import queue_in
+from tests.cli.fake_daemon import FakeDaemon, run
 
-STORED = TASK | {"key": "k", "host": "a", "payload": "v1"}
-BATCH = [{"key": "k", "host": "a", "payload": each} for each in ("v1", "v2")]
+DAILY = ("--period=day", "--zone=UTC")
 
 
 @pytest.mark.parametrize(
-    ("words", "difference"),
+    ("period", "words", "difference"),
     [
-        (("--key=k", "--host=a", '"v1"'), None),
-        (("--key=k", "--host=a", '"v2"'), "payload"),
-        (("--key=k", "--host=b", '"v1"'), "host"),
-        (("--key=k", "--host=b", "--period=day", "--zone=UTC", '"v1"'), "host"),
-        (("--key=k", "--host=a", "--period=day", "--zone=UTC", '"v2"'), None),
+        ((), ("--host=a", '"v1"'), None),
+        ((), ("--host=a", '"v2"'), "payload"),
+        ((), ("--host=b", '"v1"'), "host"),
+        (DAILY, ("--host=b", '"v1"'), "host"),
+        (DAILY, ("--host=a", '"v2"'), None),
+        (("--period=1h",), ("--host=a", '"v2"'), None),
     ],
 )
-def test_a_key_stands_for_one_task(tmp_path, words, difference):
-    with FakeDaemon(tmp_path, queue_push={"task": STORED, "changed": False}):
-        pushed = run("queue", "push", *words)
+def test_a_key_stands_for_one_task(tmp_path, monkeypatch, period, words, difference):
+    monkeypatch.setattr("time.time", lambda: 1000.0)  # The state's clock begins in 1970 too.
+    with queue_in(tmp_path) as (_, machine):
+        first = run("queue", "push", "--key=k", *period, "--host=a", '"v1"')
+        assert first.exit_code == 0, first.stderr
+        pushed = run("queue", "push", "--key=k", *period, *words)
     assert pushed.exit_code == (1 if difference else 0)
-    assert (f"has the key k and another {difference}" in pushed.stderr) == bool(difference)
+    assert (f"and another {difference}" in pushed.stderr) == bool(difference)
+    assert len(machine.list_tasks()[0]) == 1
 
 
 @pytest.mark.parametrize(
-    ("words", "second", "exit_code"),
+    "words",
     [
-        (("--key=k", "--hosts=a,b", '"v1"'), {"host": "b"}, 0),
-        (("--key=k", "--hosts=a,b", '"v2"'), {"host": "b", "payload": "v2"}, 1),
-        (("--batch", json.dumps(BATCH)), {"payload": "v2"}, 0),
-        (("--batch", json.dumps(BATCH)), {}, 1),
+        ("--key=k", "--hosts=b,a", '"v2"'),
+        ("--batch", json.dumps([{"payload": 1}, {"key": "k/a", "host": "a", "payload": "v2"}])),
     ],
 )
-def test_each_of_several_tasks_is_compared(tmp_path, words, second, exit_code):
-    with FakeDaemon(tmp_path, queue_push={"tasks": [STORED, STORED | second], "changed": True}):
-        pushed = run("queue", "push", *words)
-    assert pushed.exit_code == exit_code
-    assert ("The change was made" in pushed.stderr) == bool(exit_code)
+def test_several_tasks_are_refused_together(tmp_path, words):
+    with queue_in(tmp_path) as (_, machine):
+        assert run("queue", "push", "--key=k", "--hosts=a", '"v1"').exit_code == 0
+        assert run("queue", "push", *words).exit_code == 1
+    assert len(machine.list_tasks()[0]) == 1
 
 
 @pytest.mark.parametrize("option", ["--host", "--hosts"])

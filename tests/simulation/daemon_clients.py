@@ -73,6 +73,7 @@ class Client:
                 args["priority"] = random.choice([0, 0, 0, 1])
                 if random.random() < 0.1:
                     args["key"] = f"key {random.randint(1, 5)}"
+                    args["payload"] = random.choice([args["key"], args["payload"]])
                 if random.random() < 0.1:
                     args["delay"] = "500ms"
                 return args

@@ -398,6 +398,9 @@ class QueueModel(SequentialModel[QueueState]):
         new = NewTask.of(operation.args)
         for holder in state.tasks if new.key else ():
             if (holder.shown.new.queue, holder.shown.new.key) == (new.queue, new.key):
+                if (holder.shown.new.host, holder.shown.new.payload) != (new.host, new.payload):
+                    yield state, "conflict"
+                    return
                 for task in _with_age(holder, operation):
                     yield state.put(task), (task.shown, False)
                 return

@@ -228,7 +228,13 @@ LEGAL_QUEUE: dict[str, list[Operation]] = {
     ],
     "a push under a key that is taken answers with the task": [
         pushed(1, (0, 1), key="k"),
-        done("q", "queue_push", {"payload": 9, "key": "k"}, (2, 3), task(changed=False, key="k")),
+        done(
+            "q",
+            "queue_push",
+            {"payload": "job 1", "key": "k"},
+            (2, 3),
+            task(changed=False, key="k"),
+        ),
         pushed(2, (4, 5)),
     ],
     "a pending push that took effect": [

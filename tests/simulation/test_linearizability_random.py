@@ -30,6 +30,7 @@ from nefia.state.records import Outcome
 from tests.simulation.history import Json, Operation
 from tests.simulation.linearizability import Linearizable, Violation, check
 from tests.simulation.models import QueueModel, SessionModel
+from tests.state.dying import at_level
 
 pytestmark = pytest.mark.slow
 
@@ -43,7 +44,7 @@ class SingleNode:
     """A single node. Each action takes effect at `now`, in seconds of cluster time."""
 
     now: float = 0.0
-    state: Machine = field(factory=Machine)
+    state: Machine = field(factory=lambda: at_level().machine)
     raft = SimpleNamespace(repair=SimpleNamespace(lacks_snapshot=False))
     calls = SimpleNamespace(serve_without_task=lambda call, handler: None)
 
@@ -116,7 +117,8 @@ class Clients:
         return {"id": self.random.choice(self.sessions[-6:])}
 
     def new_task(self) -> dict[str, Json]:
-        more: list[dict[str, Json]] = [{}, {}, {"key": self.random.choice("kl")}]
+        keyed: dict[str, Json] = {"key": self.random.choice("kl"), "payload": self.number % 2}
+        more: list[dict[str, Json]] = [{}, {}, keyed]
         more += [{"delay": "2s"}, {"priority": 1}, {"max_attempts": 1}]
         return {"payload": self.number} | self.random.choice(more)
 

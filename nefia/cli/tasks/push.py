@@ -153,16 +153,12 @@ def push(setup: Setup, /, batch: Any, wait: bool, **params: Any) -> int:
     # The daemon checks each task of a batch.
     request = _request(now, **params) if batch is None else api.QueuePushMany(batch)
     answer = _send(setup, request, is_retried)
-    if params["period"] is None:
-        _require_own_tasks(setup, request, answer)
-    else:
+    if params["period"] is not None:
         tasks = _tasks_in(setup, answer)
         has_added = answer.result.changed
         are_all_new = has_added and len(tasks) == 1
         if params["key"] is None and not are_all_new:
             _require_same_job(tasks, params["payload"])
-        if isinstance(request, api.QueuePush) and not has_added and tasks[0].host != request.host:
-            raise _key_in_use(tasks[0], "host", has_added=False)
         if later := _for_next_period(request, tasks, now, has_added=has_added, **params):
             request_id = f"{setup.request_id}/next" if setup.request_id else ""
             answer = _send(setup, later, is_retried, request_id)
@@ -193,39 +189,6 @@ def _tasks_in(setup: Setup, answer: Answer[Any]) -> list[api.Task]:
         convert(each, api.Task) if "payload" in each else setup.call(api.QueueGet(each["id"])).task
         for each in answer.json["tasks"]
     ]
-
-
-def _require_own_tasks(setup: Setup, request: Push, answer: Answer[Any]) -> None:
-    """Raise Conflict if a key has led to another task, whose result would pass for this one's."""
-    has_added = answer.result.changed
-    if isinstance(request, api.QueuePush) and has_added:
-        return
-    sent = _as_json(request)
-    if not any(each.get("key") for each in sent):
-        return
-    for own, task in zip(sent, _tasks_in(setup, answer), strict=True):
-        if task.key and task.host != (own.get("host") or ""):
-            raise _key_in_use(task, "host", has_added=has_added)
-        if task.key and task.payload != own["payload"]:
-            raise _key_in_use(task, "payload", has_added=has_added)
-
-
-def _as_json(request: Push) -> list[dict[str, Any]]:
-    """Return the request's tasks. Those of --batch are still the user's text."""
-    tasks = request.tasks if isinstance(request, api.QueuePushMany) else (request,)
-    if isinstance(tasks, Json):
-        return list(json.loads(tasks.text))
-    return [
-        {"key": it.key, "host": it.host, "payload": json.loads(it.payload.text)} for it in tasks
-    ]
-
-
-def _key_in_use(task: api.Task, what: str, *, has_added: bool) -> Conflict:
-    return Conflict(
-        f"task {task.id} has the key {task.key} and another {what}, so yours was not added",
-        changed=has_added,
-        hint="push it with another key. With --hosts, each host has a key of its own",
-    )
 
 
 def _require_same_job(tasks: list[api.Task], payload: Json) -> None:
@@ -286,11 +249,8 @@ def _put_into_period(
         period = calendar_period(now, length, zone)
     schedule = task.key or task.queue
     task.key = f"{schedule}@{period.name}"
-    # The queue keeps every key for 24 h anyway. So a fixed period needs no `PeriodParams`, and
-    # also works below feature level 7.
-    if zone is not None or only_newest:
-        ends_in = Duration(f"{max(math.ceil(period.end - now), 0)}s")
-        task.period = api.PeriodParams(schedule, ends_in, only_newest)
+    ends_in = Duration(f"{max(math.ceil(period.end - now), 0)}s")
+    task.period = api.PeriodParams(schedule, ends_in, only_newest)
 
 
 def _fixed_period(now: float, length: Duration) -> Period:

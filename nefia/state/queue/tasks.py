@@ -22,16 +22,17 @@ became ready. If a claim covers several queues, those with that priority are ser
 a flooded queue starves no other.
 
 A key names one task of its queue until `KEY_MEMORY_MS` after that task has finished. A push with a
-key in use returns the existing task unchanged, even if the payload differs: using the key says that
-it is the same task. So a task with a key is kept at least that long. If it is kept longer it loses
-its key, and it cannot be retried while another task has that key. For the task of a period, these
-times count from the period's end if that is later.
+key in use returns the existing task unchanged. So a task with a key is kept at least that long. If
+it is kept longer it loses its key, and it cannot be retried while another task has that key. For
+the task of a period, these times count from the period's end if that is later.
+
+From feature level 11 on, a client's push is refused if its key stands for another task (`keys`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import lru_cache
+from functools import lru_cache, partial
 from hashlib import blake2b
 from itertools import compress, islice
 from sys import intern
@@ -52,6 +53,7 @@ from nefia.state.limits import (
     MAX_TASKS_BYTES,
     effort,
 )
+from nefia.state.queue import keys
 from nefia.state.queue.dead import DeadTasks, exit_code_of
 from nefia.state.queue.index import (
     DELAYED,
@@ -214,6 +216,10 @@ class Queue:
         self._making_good_left = MAX_SWEPT_TASKS
 
     @property
+    def _has_level_11(self) -> bool:
+        return self.keeping is not None
+
+    @property
     def footprint_bytes(self) -> int:
         """The bytes that the tasks count against the state limit. Call `flush` first."""
         index = self.index
@@ -221,7 +227,7 @@ class Queue:
         tasks_bytes = footprint.of_tasks(
             len(self.table), self.unfinished, index.content_bytes, index.buckets
         )
-        if self.keeping is not None:  # The state has feature level 11.
+        if self._has_level_11:
             tasks_bytes -= index.shared_bytes
         return periods_bytes + tasks_bytes
 
@@ -265,6 +271,12 @@ class Queue:
             return TasksOutcome(tuple(self._add(tasks, now)), (True,) * len(tasks))
         if len(tasks) > 1 and not self.format3 and self._keyed_bytes(tasks, now) > MAX_NAMED_BYTES:
             return _NAMED_TASKS_TOO_LARGE
+        # An event is known by its id alone, since its tasks have the time at which it arrived.
+        is_event = is_own or type(command) is commands.PushBeaconEvent
+        if self._has_level_11 and not is_event:
+            refusal = keys.conflict(command, partial(self._holder, now=now))
+            if refusal:
+                return refusal
         pushed, changed = zip(*[self._push_one(new, now) for new in tasks], strict=True)
         return TasksOutcome(pushed, changed)
 
@@ -300,7 +312,7 @@ class Queue:
         return outdated
 
     def push_beacon_event(self, command: commands.PushBeaconEvent, now: int) -> Outcome:
-        return self.push(commands.PushTasks(self.tasks_of_event(command, now)), now)
+        return self.push(replace(command, tasks=self.tasks_of_event(command, now)), now)
 
     def tasks_of_event(self, command: commands.PushBeaconEvent, now: int) -> tuple[NewTask, ...]:
         """Return the event's tasks with the keys that name their sender.
