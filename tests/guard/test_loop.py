@@ -84,11 +84,32 @@ def test_a_detached_process_ends_with_its_service_and_other_services_stay(
     assert running.start(shell(detaching(other), name="other")) == ""
     ours = [pid_in(one), pid_in(tmp_path / "one.main")]
     theirs = [pid_in(other), pid_in(tmp_path / "other.main")]
-    # During an exec, /proc shows no environment. The process would then end only with the tenure.
-    until(lambda: Path(f"/proc/{ours[0]}/cmdline").read_text().startswith("sleep"), "its exec")
     assert running.stop("one") == ""
     assert not any(lives(pid) for pid in ours)
     assert all(lives(pid) for pid in theirs)
+
+
+@pytest.mark.parametrize(
+    ("exec_seconds", "waited_seconds", "is_left"), [(0.3, 60, False), (60, 0, True)]
+)
+def test_a_stop_waits_for_a_detached_process_to_finish_its_exec(
+    tmp_path, monkeypatch, exec_seconds, waited_seconds, is_left
+):
+    """A real exec hides the environment too briefly to be met on purpose."""
+    slow_exec = (
+        "import functools, time; from nefia.guard import lifecycle; "
+        "real = processes.mark_of; first_look = functools.cache(lambda pid: time.monotonic()); "
+        "processes.mark_of = lambda pid: "
+        f"real(pid) if time.monotonic() > first_look(pid) + {exec_seconds} else ''"
+    )
+    without(monkeypatch, f"{NO_CGROUPS}; {slow_exec}; lifecycle.EXEC_SECONDS = {waited_seconds}")
+    with guard(tmp_path) as running:
+        assert running.begin() == ""
+        assert running.start(shell(detaching(tmp_path / "pid"), name="one")) == ""
+        pid = pid_in(tmp_path / "pid")
+        pid_in(tmp_path / "pid.main")
+        assert running.stop("one") == ""
+        assert lives(pid) == is_left
 
 
 def test_a_process_that_outlives_the_main_process_ends_with_its_failure(
