@@ -119,7 +119,7 @@ def write_import(hub: Hub) -> None:
 
 def add_people(hub: Hub) -> None:
     numbers = range(hub.scale * DEVICES)
-    pairs = [{"device": f"peer-{n}", "person": f"person-{n}"} for n in numbers]
+    pairs = [{"device": f"peer-{n}", "person": f"person-{n}", "keep_key": True} for n in numbers]
     for first in range(0, len(pairs), MAX_ASSIGNMENTS):
         part = pairs[first : first + MAX_ASSIGNMENTS]
         hub.node.call("person_assign_many", PATIENCE_SECONDS, assignments=part)

@@ -50,13 +50,15 @@ def test_each_part_is_whole_and_a_repeat_finishes_the_list(site):
         return node.call("person_unassigned")["count"]
 
     with ThreadPoolExecutor() as pool:
-        command = pool.submit(old.cli, "person", "assign-many", str(file), "--timeout", "5s")
+        command = pool.submit(
+            old.cli, "person", "assign-many", str(file), "--keep-key", "--timeout", "5s"
+        )
         until(lambda: waiting(old) < DEVICES, "the first part is assigned")
         with faults.kill(old):
             new = site.serving(but=old)
             command.result()
             assert waiting(new) % PART == 0
-            survivor.ok("person", "assign-many", str(file))
+            survivor.ok("person", "assign-many", str(file), "--keep-key")
             assert waiting(new) == 0
     people = json.loads(survivor.ok("person", "list", "-o", "json"))["people"]
     assert [each["devices"] for each in people] == [1] * DEVICES

@@ -109,7 +109,7 @@ def an_expired_loaner(desk: Desk) -> None:
 def an_expired_guest(desk: Desk) -> None:
     desk.does("person add Xaver")
     desk.hands_out("pc-40")
-    desk.does("person assign Xaver pc-40")
+    desk.does("person assign Xaver pc-40 --keep-key")
     desk.does("person set Xaver --expires 1s")
     desk.sees_it_expire("pc-40")
     desk.fails("person rename Xaver Yvonne", "Xaver may have a copy")

@@ -38,7 +38,7 @@ async def admin(web):
 async def employ(web, name, device):
     await add(web, device, owner=name)
     await web.office.ask("person_add", name=name)
-    await web.office.ask("person_assign", service="wg0", name=device, who=name)
+    await web.office.ask("person_assign", service="wg0", name=device, who=name, keep_key=True)
     await web.office.ask("person_set", who=name, group="staff")
 
 

@@ -49,6 +49,7 @@ async def moving(web, admin):
 
 async def assigning(web, admin):
     await web.office.ask("person_set", who="Ivy", group="finance")
+    await web.office.tunnel("set", name="tablet", owner="Zoe")
     form = await admin.open("/people/assign")
     page = await admin.press(form, "Preview", list="tablet,Zoe\npc,Ivy\nmac,Ivy")
     return page, "Assign devices", "3 devices is assigned. This has opened"

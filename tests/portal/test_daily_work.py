@@ -73,13 +73,14 @@ async def test_a_new_person_is_given_a_device_and_invited_to_another(web):
     admin, _ = await web.admin(), await add(web)
     person = await admin.press(await admin.open("/people/add"), "Add person", name=ODD)
     chooser = await admin.follow(await admin.open("/device?name=tablet"), "Give to a person")
-    device = await admin.press(chooser, f"Give it to {ODD}")
+    handover = await admin.press(chooser, f"Give it to {ODD}")
+    device = await admin.press(handover, f"Give it to {ODD}", end_key=None)
     form = await admin.follow(person, "Invite a device")
     link = (await admin.press(form, "Create link", name="phone")).one(id="link").text
     guest = web.browser()
     await guest.press(await guest.open(link), "Set up this device")
     assert (await admin.follow(device, ODD)).rows == ["phone", "tablet"]
-    for page in (person, chooser, device, form, await admin.open("/history")):
+    for page in (person, chooser, handover, device, form, await admin.open("/history")):
         assert ODD in page.text
         assert len(page.all("script")) == 1
     question = await admin.press(await admin.open(chooser.url), "Give it to nobody")

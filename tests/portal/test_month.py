@@ -31,7 +31,7 @@ async def admin(web):
     ):
         await add(web, device, group=group)
         await web.office.ask("person_add", name=name)
-        await web.office.ask("person_assign", service="wg0", name=device, who=name)
+        await web.office.ask("person_assign", service="wg0", name=device, who=name, keep_key=True)
         if not group:
             await web.office.ask("person_set", who=name, group="staff")
     await web.office.ask("person_add", name="Ivy")

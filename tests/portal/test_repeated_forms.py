@@ -189,6 +189,7 @@ async def add_a_person(web, admin):
 async def assign_a_list(web, admin):
     await web.office.ask("person_suspend", who="Ann")
     await web.office.ask("person_set", who="Ivy", group="finance")
+    await web.office.tunnel("set", name="tablet", owner="Zoe")
     page = await ask(admin, "/people/assign", "Preview", list="pc,Ivy\ntablet,Zoe")
     says = "2 devices is assigned. This has opened payroll. Send a new file for 1 device"
     return Form(page, "Assign devices", says, ["pc of", "Zoe", "tablet of", "payroll"])

@@ -81,7 +81,7 @@ def test_a_leaver_stays_out_of_a_list_that_outlasts_a_failover(tmp_path, timeout
         company.nefia("tunnel", "add", "spare")
         company.nefia("person", "unassign", "spare", "--drop-group")
         company.nefia("person", "add", LEAVER)
-        company.nefia("person", "assign", LEAVER, LEAVERS_DEVICE)
+        company.nefia("person", "assign", LEAVER, LEAVERS_DEVICE, "--keep-key")
         desk = Desk(browser, "phone")
 
         desk.follow("People", LEAVER, "End all access")

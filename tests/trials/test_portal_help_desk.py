@@ -96,6 +96,8 @@ class HelpDesk(Desk):
         self.follow("kiosk", "Give to a person")
         self.sees("Whose device", "assign")
         click(page, "Give it to A Guest")
+        page.get_by_label("End its key").uncheck()  # The guest has had the kiosk all along.
+        click(page, "Give it to A Guest")
 
     def manage_a_person(self, file: str) -> None:
         self.follow("Access")

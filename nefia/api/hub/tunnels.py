@@ -209,18 +209,19 @@ class Handover(Struct, frozen=True, kw_only=True):
     whenever the device's person has none."""
     is_device_inactive: bool = False
     """The device has itself expired, or is disabled."""
-    has_connected: bool = False
-    """The device changes hands, and somebody has connected with its key."""
+    may_be_in_use: bool = False
+    """The device changes hands, and somebody has connected with its key. Or it has no owner label,
+    and its name does not say that its file went to its new person."""
 
     @property
     def has_former_user(self) -> bool:
         """Somebody else may have a copy of the device's file."""
-        return self.former_person is not None or self.is_device_inactive or self.has_connected
+        return self.former_person is not None or self.is_device_inactive or self.may_be_in_use
 
     @property
     def has_unknown_user(self) -> bool:
-        """The device works and is in use, perhaps by its new person, as after an import."""
-        return self.has_connected and self.former_person is None and not self.is_device_inactive
+        """The device works and may be in use, perhaps by its new person, as after an import."""
+        return self.may_be_in_use and self.former_person is None and not self.is_device_inactive
 
     @property
     def leaves_inactive_person(self) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from hashlib import sha256
 
 from msgspec import json
@@ -46,8 +47,8 @@ class Inviting:
             else:
                 person = await find_person(self._hubs, request.person)
             change = await self._checked_change(visit, request, person)
-            if not request.new_person and (change.group or change.lifetime_ms):
-                await self._require_none_open(changed(person, change, self._hubs.now()))
+            if error := (await self._refusals_for_labels([change])).get(person.identity):
+                raise error
             asked = grants.TunnelInvite(
                 request.name, request.valid, request.expires, person.name, request.group
             )
@@ -63,10 +64,21 @@ class Inviting:
                 attempt=visit.attempt,
             )
 
-    async def _require_none_open(self, person: Person) -> None:
+    async def _refusals_for_labels(
+        self, changes: Iterable[ChangePerson]
+    ) -> dict[Identity, Conflict]:
+        """Return a refusal for each change that sets a limit which a labelled device escapes."""
         roster = Roster.of(self._hubs)
-        disabled = self._hubs.node.machine.tunnels.disabled.records
-        await self._hubs.in_thread(lambda: labels.require_none_open(person, roster, disabled))
+        tunnels = self._hubs.node.machine.tunnels
+        disabled = tunnels.disabled.records
+        people = [
+            changed(tunnels.person(each.identity), each, roster.now)
+            for each in changes
+            if each.group or each.lifetime_ms
+        ]
+        return await self._hubs.in_thread(
+            lambda: labels.refusals_to_invite(people, roster, disabled)
+        )
 
     @performs(guests.PortalInviteMany)
     async def portal_invite_many(self, request: guests.PortalInviteMany) -> guests.InvitedMany:
@@ -91,6 +103,11 @@ class Inviting:
         rows = [await self._row(visit, request, each, known) for each in request.guests]
         results = [result for result, _ in rows]
         changes = {at: change for at, (_, change) in enumerate(rows) if change}
+        refusals = await self._refusals_for_labels(changes.values())
+        for at, change in list(changes.items()):
+            if error := refusals.get(change.identity):
+                results[at] = guests.GuestResult(problem=error.message)
+                del changes[at]
         steps, warnings = await self._steps(visit, request, changes, secrets)
         plan = await Plan.of(self._hubs, [step for both in steps.values() for step in both])
         promised = [(each.problem, each.alike) for each in results]

@@ -7,8 +7,8 @@ does the key of a device that has expired or is disabled, since its new person w
 The laptop may also change hands a day before its owner leaves. But a working device may just as
 well stay with one human, who has two entries. So the request has to say what becomes of that key.
 The same goes for any other device that has connected. Its label, its expiry and its state can all
-be edited, so none of them tells who has a copy of its file. A label that names somebody else is
-reason enough to ask, though, since that somebody may not have used the file yet.
+be edited, so none of them tells who has a copy of its file. Nor need that somebody have used the
+file yet. So only an unused device whose label or name is already its new person's needs no choice.
 """
 
 from __future__ import annotations
@@ -99,13 +99,15 @@ def handover_of(
     former = peer.person_name if changes_hands or is_leaver else None
     if moves and not peer.identity and peer.owner and not may_be_one(peer.owner, new_name):
         former = peer.owner
+    is_anybodys = not peer.identity and not peer.owner and not may_be_one(peer.name, new_name)
+    has_file = not is_placeholder(peer.public_key)
     return Handover(
         former_person=former,
         is_former_active=former is not None and not is_leaver,
-        keeps_key=not (ends_key or is_placeholder(peer.public_key)),
+        keeps_key=has_file and not ends_key,
         own_group=None if command.drops_group else own_group or None,
         is_device_inactive=is_inactive or is_disabled,
-        has_connected=moves and place in sighted,
+        may_be_in_use=moves and has_file and (place in sighted or is_anybodys),
     )
 
 

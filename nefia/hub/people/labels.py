@@ -11,6 +11,7 @@ refused for them.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Container, Iterable, Iterator
 
 from nefia.base.errors import Conflict
@@ -20,7 +21,7 @@ from nefia.hub.peers.lost_keys import is_placeholder
 from nefia.hub.people import comparison
 from nefia.hub.people.listing import Roster
 from nefia.hub.people.namesakes import described, may_abridge, may_be_one
-from nefia.state.records import Grant, PeerProfile, PeerState, Person
+from nefia.state.records import Grant, Identity, PeerProfile, PeerState, Person
 from nefia.state.tunnels import rule
 from nefia.state.tunnels.peers import Tunnels
 
@@ -96,28 +97,40 @@ def escaped_by(invitation: Grant, group: str, roster: Roster) -> list[Person]:
 
 def left_open(people: Iterable[Person], roster: Roster, disabled: Container[str]) -> list[str]:
     """Return the devices that bear a person's name, but escape their limits. Use a thread."""
-    limited = [each for each in people if _escapes("", 0, each, roster.now)]
-    if not limited:
-        return []
-    bearing = _working_under_names_of(limited, roster, disabled)
-    return sorted(
-        {name for who, name, it in bearing if _escapes(it.group, it.expires_ms, who, roster.now)}
-    )
+    return sorted({name for _, name in _escaping(people, roster, disabled)})
 
 
-def require_none_open(person: Person, roster: Roster, disabled: Container[str]) -> None:
-    """Refuse an invitation whose limits for `person` a device would escape. Call it in a thread.
+def refusals_to_invite(
+    people: Iterable[Person], roster: Roster, disabled: Container[str]
+) -> dict[Identity, Conflict]:
+    """Return a refusal for each person whose limits a device would escape. Call it in a thread.
 
-    Its page shows a link, beside which nobody would notice those devices.
+    An invitation's page shows a link, beside which nobody would notice those devices.
     """
-    if names := left_open([person], roster, disabled):
-        raise Conflict(
+    devices: defaultdict[Person, list[str]] = defaultdict(list)
+    for person, name in _escaping(people, roster, disabled):
+        devices[person].append(name)
+    return {
+        person.identity: Conflict(
             f"these devices may be {person.name}'s, and would escape that group or last day: "
-            f"{listed(names)}",
+            f"{listed(sorted(names))}",
             changed=False,
             hint="first remove each, or give it to its real user",
             reason="bears_name",
         )
+        for person, names in devices.items()
+    }
+
+
+def _escaping(
+    people: Iterable[Person], roster: Roster, disabled: Container[str]
+) -> Iterator[tuple[Person, str]]:
+    limited = [each for each in people if _escapes("", 0, each, roster.now)]
+    if not limited:
+        return
+    for person, name, terms in _working_under_names_of(limited, roster, disabled):
+        if _escapes(terms.group, terms.expires_ms, person, roster.now):
+            yield person, name
 
 
 def require_none_left(person: Person, roster: Roster, disabled: Container[str]) -> None:

@@ -23,10 +23,24 @@ from nefia.state.tunnels import rule
 
 _APOSTROPHES = re.compile("['\N{RIGHT SINGLE QUOTATION MARK}]")
 _ADDRESS = re.compile(r"([^\s@]+)@[^\s@]+")
-_IMPERSONAL = re.compile(
-    r"(?:laptop|notebook|desktop|pc|mac|macbook|phone|iphone|mobile|android|tablet|ipad|router"
-    r"|device|loaner|spare|guest|home|work|old|new)?\d*|."
+_BASE_LETTERS = str.maketrans("æøœłđðħ\N{LATIN SMALL LETTER DOTLESS I}", "aoolddhi")
+"""The Latin letters that Unicode does not divide into a letter and an accent."""
+_SPELLED_OUT = re.compile(r"(?:(?<=[aou])e|(?<=a)a)(?=[a-z])")
+"""The second letter where ä, ö, ü or å is written as two. A word's last letter stays: Joe, Sue."""
+
+
+def _plain(text: str) -> str:
+    """Return one form for müller, mueller and muller. `text` is in lower case."""
+    letters = unicodedata.normalize("NFKD", text)
+    unaccented = "".join([each for each in letters if not unicodedata.combining(each)])
+    return _SPELLED_OUT.sub("", unaccented.translate(_BASE_LETTERS))
+
+
+_IMPERSONAL_WORDS = _plain(
+    "laptop|notebook|desktop|pc|mac|macbook|phone|iphone|mobile|android|tablet|ipad|router"
+    "|device|loaner|spare|guest|home|work|old|new"
 )
+_IMPERSONAL = re.compile(rf"(?:{_IMPERSONAL_WORDS})?\d*|.")
 """The words of a device's name that say nothing about whose it is."""
 
 
@@ -59,7 +73,7 @@ class KnownPeople:
         * Staff choose their own names, so an active person at the provider is only ever alike.
 
         Case and the signs between words make no difference. The same words in another order or
-        without accents are alike, and so are Ann Roe, ann.roe@example.com and ann-roe-phone.
+        with ü as u or ue are alike, and so are Ann Roe, ann.roe@example.com and ann-roe-phone.
         """
         sought = {it for text in (subject, name) if text for it in _likenesses_sought(text)}
         found = {person for it in sought for person in self._by_likeness.get(it, ())}
@@ -95,8 +109,7 @@ def _spelling(text: str) -> str:
 
 
 def _words(text: str) -> str:
-    letters = unicodedata.normalize("NFKD", _spelling(text))
-    plain = "".join([each for each in letters if not unicodedata.combining(each)])
+    plain = _plain(_spelling(text))
     return " ".join(sorted(re.findall(r"[^\W_]+", plain))) or plain
 
 

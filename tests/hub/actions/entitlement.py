@@ -157,7 +157,6 @@ class Company:
         self.invitations: list[Secret] = []
         self.open_links: list[Secret] = []
         """Also the invitations that the checks have ceased to follow."""
-        self.connected: set[str] = set()
         self.snapshots, self.configurations = [], []
         self.answers = []
         self.files: list[PolicyFile] = []
@@ -273,7 +272,7 @@ class Company:
             await self.sign_in(name)
         printer = {"name": "printer", "public_key": PRINTER, "allowed_ips": ["10.77.0.2"]}
         await office.tunnel("add", **printer, preshared_key=key_of("preshared"))
-        await office.ask("person_assign", service="wg0", name=PRINTER, who=GUEST)
+        await office.ask("person_assign", service="wg0", name=PRINTER, who=GUEST, keep_key=True)
         self.devices[PRINTER] = Device(GUEST)
         for name in STAFF:
             await self.add_device(name)
@@ -762,12 +761,11 @@ class Company:
             return False
         if device.owner:
             return self.is_active(device.owner) and key not in self.disabled
-        return key in self.disabled or key in self.connected
+        return True  # No device of nobody is named after a person here.
 
     async def connect(self, _: str) -> None:
         for key, _device in self.one_device():
             await hear(self.office, key, "192.0.2.7:51820", handshake=1_000)
-            self.connected.add(key)
 
     def handover_options(self, key: str) -> dict[str, bool]:
         """The tunnel's file has the printer's key too, so that one stays."""

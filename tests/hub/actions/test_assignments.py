@@ -19,9 +19,9 @@ def listed(*pairs):
 
 
 async def assign(office, *pairs, **params):
-    return await office.ask(
-        "person_assign_many", service="wg0", assignments=listed(*pairs), **params
-    )
+    """The imported device has no label, and stays in the same hands."""
+    rows = [row | {"keep_key": row["device"] == "imported"} for row in listed(*pairs)]
+    return await office.ask("person_assign_many", service="wg0", assignments=rows, **params)
 
 
 async def test_a_removal_lists_the_devices_of_the_same_owner(office):

@@ -286,7 +286,7 @@ async def test_existing_devices_get_their_lifetime_from_the_upgrade(
     await (await office.invite("guest")).use(keys["guest"])
     for name, ips in (("assigned", []), ("routed", ["10.77.0.20/32", "192.168.9.0/24"])):
         await office.tunnel("add", name=name, public_key=keys[name], allowed_ips=ips)
-        await office.ask("person_assign", service="wg0", name=name, who="anna")
+        await office.ask("person_assign", service="wg0", name=name, who="anna", keep_key=True)
     await Directory(office).round()
     assert not any(hours_left(office, key) for key in keys.values())
     await upgrade(office, released)

@@ -232,7 +232,7 @@ async def test_taking_away_the_way_to_an_upstream_warns(office, action):
 async def test_ending_the_access_of_an_upstreams_person_warns(office, action, settings, said):
     address = (await add(office, "resolver"))["allowed_ips"][0].removesuffix("/32")
     await office.ask("person_add", name="Ann")
-    await office.ask("person_assign", name="resolver", who="Ann", service="wg0")
+    await office.ask("person_assign", name="resolver", who="Ann", service="wg0", keep_key=True)
     await office.tunnel("dns_on", upstreams=[address])
     assert (await office.ask("person_set", who="Ann", device_limit=3))["warnings"] == []
 

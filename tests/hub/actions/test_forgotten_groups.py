@@ -22,7 +22,9 @@ async def add(office, name, who="", **settings) -> str:
 
 
 async def assign(office, name, who, **options):
-    return await office.ask("person_assign", service="wg0", name=name, who=who, **options)
+    return await office.ask(
+        "person_assign", service="wg0", name=name, who=who, **{"keep_key": True} | options
+    )
 
 
 async def group_of(office, name):
@@ -127,7 +129,7 @@ async def test_a_group_for_one_device_tells_what_the_other_loses(office):
 async def test_a_preview_shows_the_loss(office):
     await with_contractor(office)
     await add(office, "phone")
-    listed = [{"device": "phone", "person": "Gina"}]
+    listed = [{"device": "phone", "person": "Gina", "keep_key": True}]
 
     one = await assign(office, "phone", "Gina", dry_run=True)
     many = await office.ask("person_assign_many", service="wg0", assignments=listed, dry_run=True)

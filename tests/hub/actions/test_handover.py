@@ -32,7 +32,7 @@ async def with_laptop(office, group="finance", **settings) -> str:
     )
     for name in ("Lea", "Ivy"):
         await office.ask("person_add", name=name)
-    await give(office, "Lea")
+    await give(office, "Lea", keep_key=True)
     return key
 
 
@@ -64,7 +64,7 @@ async def test_a_device_keeps_its_group_and_if_asked_its_key_and_says_so(office,
         "keeps_key": True,
         "own_group": "finance",
         "is_device_inactive": False,
-        "has_connected": False,
+        "may_be_in_use": False,
     }
     assert "10.99.0.20/32" in [rule["to"] for rule in given["may_reach"]]
     assert opened(given) == [(whom, PAYROLL)]

@@ -23,7 +23,7 @@ async def with_laptop(office) -> str:
     await office.tunnel("add", name="laptop", public_key=(key := new_key()))
     for name in ("Lea", "Ivy"):
         await office.ask("person_add", name=name)
-    await assign(office, who="Lea")
+    await assign(office, who="Lea", keep_key=True)
     return key
 
 
@@ -214,10 +214,23 @@ async def test_a_guests_device_that_is_relabelled_needs_a_choice(office):
         await assign_many(office)
 
 
-async def test_an_unused_device_with_a_last_day_needs_no_choice(office):
-    await office.tunnel("add", name="laptop", public_key=(key := new_key()), expires="30d")
+@pytest.mark.parametrize("door", [assign, assign_many, assign_in_portal, assign_many_in_portal])
+async def test_a_device_without_a_label_needs_a_choice_although_it_is_unused(office, door):
+    await office.tunnel("add", name="laptop", public_key=(key := new_key()))
     await office.ask("person_add", name="Ivy")
-    await assign(office)
+
+    with pytest.raises(Conflict, match="its former user may have a copy"):
+        await door(office)
+    await door(office, end_key=True)
+
+    assert key not in access(office)
+
+
+@pytest.mark.parametrize(("name", "owner"), [("laptop", "Ivy"), ("ivys-laptop", "")])
+async def test_an_unused_device_that_names_its_new_person_needs_no_choice(office, name, owner):
+    await office.tunnel("add", name=name, owner=owner, public_key=(key := new_key()), expires="30d")
+    await office.ask("person_add", name="Ivy")
+    await office.ask("person_assign", service="wg0", name=name, who="Ivy")
     assert key in access(office)
 
 
@@ -247,6 +260,7 @@ async def test_a_key_ends_if_the_provider_has_refused_its_person(office):
 async def test_a_suspension_just_before_the_commit_counts(office, monkeypatch):
     key = await with_laptop(office)
     await unassign(office, keep_key=True)
+    await relabel(office)
     commit = Context.commit
 
     async def after_suspension(self, command, *more):

@@ -29,6 +29,12 @@ async def add(office, name, **settings):
         ("fred.lang@example.com", "Fred Lang", True),
         ("freds-phone", "Fred Lang", True),
         ("dora-phone-2", "Dora", True),
+        ("Jürgen Müller", "juergen.mueller@example.com", True),
+        ("mueller-laptop", "Jurgen Muller", True),
+        ("Søren Åberg", "Soeren Aaberg", True),
+        ("Łukasz Weiß", "lukasz-weiss-phone", True),
+        ("guest-7", "Guest 7 laptop", False),
+        ("Joe", "Jo", False),
         ("Fred Roe", "Fred Lang", False),
         ("Visitor 1", "Visitor 2", False),
         ("fred@example.com", "fred@example.org", False),
@@ -165,7 +171,7 @@ async def test_a_label_does_not_escape_its_persons_limit(office, door, action, l
     await add(office, "tablet")
     with pytest.raises(Conflict, match="only a label"):
         await door(office, "set", name="tablet", owner="Gina Roe")
-    await office.ask("person_assign", service="wg0", name="tablet", who="Gina Roe")
+    await office.ask("person_assign", service="wg0", name="tablet", who="Gina Roe", keep_key=True)
     await office.tunnel("set", name="tablet", owner="Gina Roe")
 
 
@@ -341,10 +347,47 @@ async def test_an_invitation_sets_no_group_that_a_labelled_device_escapes(office
     await ada("invite_person", name="phone", person=cleo, person_group="guests")
 
 
+@pytest.mark.parametrize("limit", [{"person_group": "guests"}, {"person_expires": "7d"}])
+async def test_nor_does_the_invitation_of_a_new_guest(office, limit):
+    await add(office, "pc", owner="Jürgen Müller")
+    ada = await office.admin()
+
+    with refused("bears_name"):
+        await ada("invite_person", name="phone", new_person="Juergen Mueller", **limit)
+    await ada("invite_person", name="phone", new_person="Juergen Mueller")
+
+
+async def test_a_list_leaves_out_the_guest_whose_labelled_device_would_escape(office):
+    await add(office, "pc", owner="Cleo Fox")
+    ada = await office.admin()
+    guests = [
+        {"name": "cleo.fox@example.com", "person_name": "Cleo Fox", "group": "guests"},
+        {"name": "dan.roe@example.com", "person_name": "Dan Roe", "group": "guests"},
+    ]
+
+    preview = await ada("invite_many", guests=guests)
+    cleo, dan = (await ada("invite_many", guests=guests, confirmed=preview["digest"]))["results"]
+
+    assert cleo["problem"].endswith("would escape that group or last day: pc")
+    assert not cleo["url"]
+    assert dan["url"]
+
+
+async def test_another_spelling_of_a_leaver_is_in_doubt(office):
+    await office.ask("person_add", name="Jürgen Müller")
+    await add(office, "pc", owner="J. Mueller")
+
+    suspended = await office.ask("person_suspend", who="Jürgen Müller")
+
+    assert suspended["left_open"] == ["pc"]
+    with refused("alike"):
+        await office.ask("person_add", name="Juergen Mueller")
+
+
 async def test_a_label_does_not_outlast_the_expiry_of_the_persons_devices(office):
     await office.ask("person_add", name="Zoe")
     await add(office, "laptop", expires="7d")
-    await office.ask("person_assign", service="wg0", name="laptop", who="Zoe")
+    await office.ask("person_assign", service="wg0", name="laptop", who="Zoe", keep_key=True)
 
     with refused("only_a_label"):
         await add(office, "pc", owner="Zoe")

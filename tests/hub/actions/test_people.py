@@ -130,7 +130,7 @@ async def test_an_administrator_cannot_shed_a_device(office):
 async def test_a_suspension_holds_in_the_file_of_another_tunnel(office):
     await office.tunnel("add", name="laptop", public_key=ELSEWHERE)
     await office.ask("person_add", name="Bob", subject="bob")
-    await office.ask("person_assign", service="wg0", name="laptop", who="bob")
+    await office.ask("person_assign", service="wg0", name="laptop", who="bob", keep_key=True)
     assert len((await (await office.sign_in("bob"))("devices"))["devices"]) == 1
     await office.ask("person_suspend", who="bob")
     [peer] = (await office.tunnel("list", service="wg1"))["peers"]

@@ -117,16 +117,16 @@ async def test_the_kind_of_a_device_and_a_domain_raise_no_doubt(office):
 
 
 async def assign(office):
-    await office.ask("person_assign", service="wg0", name="phone", who="vic")
+    await office.ask("person_assign", service="wg0", name="phone", who="vic", keep_key=True)
 
 
 async def assign_many(office):
-    rows = [{"device": "phone", "person": "vic"}]
+    rows = [{"device": "phone", "person": "vic", "keep_key": True}]
     await office.ask("person_assign_many", service="wg0", assignments=rows)
 
 
 async def assign_in_portal(office):
-    await (await office.admin())("assign", name="phone", who="vic")
+    await (await office.admin())("assign", name="phone", who="vic", keep_key=True)
 
 
 @pytest.mark.parametrize("door", [assign, assign_many, assign_in_portal])

@@ -69,7 +69,7 @@ def test_a_list_is_checked_before_it_is_assigned(tmp_path, options, dry_runs):
 @pytest.mark.parametrize("has_leaver", [False, True])
 def test_keeping_the_keys_of_an_import_revives_no_leavers(tmp_path, has_leaver):
     kept = {"former_person": None, "is_former_active": False, "keeps_key": True, "own_group": None}
-    used = {"device": "laptop", "problem": "choose", "handover": kept | {"has_connected": True}}
+    used = {"device": "laptop", "problem": "choose", "handover": kept | {"may_be_in_use": True}}
     ended = kept | {"former_person": "Lea", "keeps_key": False}
     other = ASSIGNED | {"device": "pc", "handover": ended if has_leaver else kept}
     answers = iter([[used, other], [ASSIGNED, other], [ASSIGNED, other]])

@@ -210,7 +210,7 @@ def test_a_list_of_assignments_names_each_key_that_a_former_user_keeps(
     monkeypatch.setattr(person_assign_many, "show_data", lambda _: True)
     results = [
         Mock(device="laptop", problem="", person_id="a", handover=handover(former_person="Bob")),
-        Mock(device="imported", problem="", person_id="a", handover=handover(has_connected=True)),
+        Mock(device="imported", problem="", person_id="a", handover=handover(may_be_in_use=True)),
     ]
     answer = Mock(results=results, regroupings=(), may_reach={})
     person_assign_many._report(answer, dry_run=dry_run, has_options=False)
