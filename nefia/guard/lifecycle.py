@@ -47,8 +47,8 @@ MAX_STOPS_WAITING = 4
 LEAD_SECONDS = 1.0
 """The daemon times a stop too. Its timer begins first, and so runs out up to this much earlier."""
 EXEC_SECONDS = 0.5
-"""How long a fenced service waits for a process that belongs to no known run. It may be the
-service's own orphan, since /proc shows no environment during an exec."""
+"""How long a service that seems gone waits for a process that belongs to no known run. That may be
+the service's own orphan, since /proc shows no environment during an exec."""
 
 
 class Phase(Enum):
@@ -93,7 +93,8 @@ class Lifecycle:
     """The number of the main process."""
     deadline: float = math.inf
     """The time at which the current phase times out."""
-    fenced_at: float = -math.inf
+    orphaned_at: float = -math.inf
+    """When it was fenced, or when its last command ended. Either may leave a new orphan."""
     is_terminated: bool = False
     """The stop signal has been sent."""
     only_lingers: bool = False
@@ -264,6 +265,7 @@ class Lifecycles:
         service = self._owner_of(number)
         if service is None:
             return
+        service.orphaned_at = self._out.now
         if number == service.main:
             service.main = None
             if service.phase in (Phase.STARTING, Phase.RUNNING):
@@ -497,7 +499,7 @@ class Lifecycles:
 
     def _fence(self, service: Lifecycle) -> None:
         service.phase = Phase.FENCED
-        service.fenced_at = self._out.now
+        service.orphaned_at = self._out.now
         service.steps.clear()
         service.step = None
         service.deadline = math.inf
@@ -516,7 +518,8 @@ class Lifecycles:
 
     def _after_census(self, service: Lifecycle, census: Census) -> None:
         """Advance a service according to what the census has found of it."""
-        may_hide = census.has_unattributed and self._out.now < service.fenced_at + EXEC_SECONDS
+        is_recent = self._out.now < service.orphaned_at + EXEC_SECONDS
+        may_have_hidden_orphan = census.has_unattributed and is_recent
         match service.phase:
             case Phase.STOPPING if service.run not in census.running:
                 self._fence(service)  # A graceful stop may leave more than processes.
@@ -525,7 +528,9 @@ class Lifecycles:
             case Phase.FENCED | Phase.CLEANING if census.has(service.run):
                 repeat = FenceResources(service.run, service.plan, is_repeat=True)
                 self._out.add(Kill(service.run), repeat)
-            case Phase.FENCED if not (self.cleaning_waits or may_hide):
+            case Phase.FENCED | Phase.CLEANING if may_have_hidden_orphan:
+                pass
+            case Phase.FENCED if not self.cleaning_waits:
                 self._report_gone(service)
                 self._clean_up(service, service.plan.after)
             case Phase.FENCED if not census.has_unattributed:

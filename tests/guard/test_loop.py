@@ -90,7 +90,8 @@ def test_a_detached_process_ends_with_its_service_and_other_services_stay(
 
 
 @pytest.mark.parametrize(
-    ("exec_seconds", "waited_seconds", "is_left"), [(0.3, 60, False), (60, 0, True)]
+    ("exec_seconds", "waited_seconds", "is_left"),
+    [(0.3, 60, False), (60, 0.3, True), (60, 0, True)],
 )
 def test_a_stop_waits_for_a_detached_process_to_finish_its_exec(
     tmp_path, monkeypatch, exec_seconds, waited_seconds, is_left
