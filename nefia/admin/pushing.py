@@ -151,8 +151,7 @@ def _stopped(error: NefiaError, ids: list[str], request_id: str) -> NefiaError:
     if ids:
         fields["message"] = f"after {len(ids)} tasks were pushed: {error.message}"
         fields["changed"] = error.changed or True
-    if ids and isinstance(error, Conflict):  # A repeat would get the same refusal.
-        fields["hint"] = f"to go on, push the tasks from payloads[{len(ids)}] in a new call"
-    elif ids or isinstance(error, OutcomeUnknown):
+    is_final = isinstance(error, Conflict)  # A repeat would get the same refusal.
+    if (ids and not is_final) or isinstance(error, OutcomeUnknown):
         fields["hint"] = f"to go on, repeat the call with request_id={request_id!r}"
     return NefiaError.from_json(fields)

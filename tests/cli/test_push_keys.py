@@ -42,8 +42,17 @@ def test_a_key_stands_for_one_task(tmp_path, monkeypatch, period, words, differe
 def test_several_tasks_are_refused_together(tmp_path, words):
     with queue_in(tmp_path) as (_, machine):
         assert run("queue", "push", "--key=k", "--hosts=a", '"v1"').exit_code == 0
-        assert run("queue", "push", *words).exit_code == 1
+        pushed = run("queue", "push", *words)
+    assert pushed.exit_code == 1
+    assert 'has the key "k/a" and another payload' in pushed.stderr
     assert len(machine.list_tasks()[0]) == 1
+
+
+def test_two_schedules_without_keys_are_told_apart(tmp_path, monkeypatch):
+    monkeypatch.setattr("time.time", lambda: 1000.0)
+    with queue_in(tmp_path):
+        assert run("queue", "push", *DAILY, "1").exit_code == 0
+        assert "its own --key" in run("queue", "push", *DAILY, "true").stderr
 
 
 @pytest.mark.parametrize("option", ["--host", "--hosts"])

@@ -10,6 +10,7 @@ import json
 import math
 import time
 from datetime import datetime
+from functools import partial
 from typing import Any, TypeAlias, get_args
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
@@ -193,8 +194,9 @@ def _tasks_in(setup: Setup, answer: Answer[Any]) -> list[api.Task]:
 
 def _require_same_job(tasks: list[api.Task], payload: Json) -> None:
     """Raise Conflict if two schedules share the queue's name, and so the keys of its periods."""
-    own = json.loads(payload.text)
-    if other := next((each for each in tasks if each.payload != own), None):
+    text = partial(json.dumps, sort_keys=True)  # As values, 1 and true would be equal.
+    own = text(json.loads(payload.text))
+    if other := next((each for each in tasks if text(each.payload) != own), None):
         raise Conflict(
             f"task {other.id} has this period's key and another payload, so this job would never "
             "run",

@@ -48,6 +48,7 @@ def _difference(push: PushTasks, first: Task | NewTask, new: NewTask) -> str:
 def _value(payload: bytes) -> object:
     """Decode a payload, so that the order of an object's members does not count.
 
-    Numbers stay bytes. Each interpreter has its own limit on digits, and takes 1 for `true`.
+    Numbers stay bytes: the limit on an int's digits can differ between nodes, and in Python
+    `1 == True`.
     """
     return json.loads(payload, parse_int=str.encode, parse_float=str.encode)

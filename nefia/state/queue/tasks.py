@@ -216,7 +216,8 @@ class Queue:
         self._making_good_left = MAX_SWEPT_TASKS
 
     @property
-    def _has_level_11(self) -> bool:
+    def _has_safe_defaults(self) -> bool:
+        """True from feature level 11 on."""
         return self.keeping is not None
 
     @property
@@ -227,7 +228,7 @@ class Queue:
         tasks_bytes = footprint.of_tasks(
             len(self.table), self.unfinished, index.content_bytes, index.buckets
         )
-        if self._has_level_11:
+        if self._has_safe_defaults:
             tasks_bytes -= index.shared_bytes
         return periods_bytes + tasks_bytes
 
@@ -273,7 +274,7 @@ class Queue:
             return _NAMED_TASKS_TOO_LARGE
         # An event is known by its id alone, since its tasks have the time at which it arrived.
         is_event = is_own or type(command) is commands.PushBeaconEvent
-        if self._has_level_11 and not is_event:
+        if self._has_safe_defaults and not is_event:
             refusal = keys.conflict(command, partial(self._holder, now=now))
             if refusal:
                 return refusal
