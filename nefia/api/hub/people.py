@@ -268,7 +268,8 @@ class PersonDelete(Who, Change[PersonDetail]):
 class PersonAssign(OnPeer, kw_only=True):
     """Give a peer to a person, so that its access ends with theirs. Unless told otherwise, the peer
     keeps its own group, and loses its key if it leaves a person who is not active. A working peer
-    leaves its person only with `end_key` or `keep_key`. Any that has connected needs one too."""
+    leaves its person only with `end_key` or `keep_key`. A peer of nobody needs one too, unless it
+    is unused and already bears that person's name."""
 
     action = "person_assign"
 

@@ -245,8 +245,8 @@ def assign(setup: Setup, /, who: str, device: str, **options: Any) -> None:
     """Give an existing peer to a person, so that its access ends with theirs.
 
     The peer keeps its own group and its expiry. If it leaves a person who is not active, its key
-    is revoked, and it needs a new file. If it leaves an active person or has connected, give
-    --end-key or --keep-key. For a leaver's device, add --drop-group.
+    is revoked, and it needs a new file. Otherwise give --end-key or --keep-key, unless it is
+    unused and already bears that person's name. For a leaver's device, add --drop-group.
     """
     if not who:  # An unset variable in a script must not free a leaver's device.
         raise click.UsageError("WHO is empty. To free a peer, use nefia person unassign.")

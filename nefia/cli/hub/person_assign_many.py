@@ -59,9 +59,9 @@ def assign_many(
 
     Each line of FILE has a device and a person, with a comma, a semicolon or a tab between them.
     A line without a person is skipped. If any other cannot be assigned, nothing changes.
-    A device that leaves a person who is not active loses its key. One that leaves an active person
-    or has connected needs --end-key or --keep-key. These and --drop-group apply only to such
-    devices, and to those that have expired or are disabled.
+    A device that leaves a person who is not active loses its key. Any other needs --end-key or
+    --keep-key, unless it is unused and already bears its new person's name. These and --drop-group
+    apply only to such devices, and to those that have expired or are disabled.
 
     Each 200 lines are one change. If a longer list is interrupted, run the command again.
     """

@@ -106,7 +106,7 @@ class Inviting:
         refusals = await self._refusals_for_labels(changes.values())
         for at, change in list(changes.items()):
             if error := refusals.get(change.identity):
-                results[at] = guests.GuestResult(problem=error.message)
+                results[at] = guests.GuestResult(problem=f"{error.message}; {error.hint}")
                 del changes[at]
         steps, warnings = await self._steps(visit, request, changes, secrets)
         plan = await Plan.of(self._hubs, [step for both in steps.values() for step in both])

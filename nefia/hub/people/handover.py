@@ -7,8 +7,8 @@ does the key of a device that has expired or is disabled, since its new person w
 The laptop may also change hands a day before its owner leaves. But a working device may just as
 well stay with one human, who has two entries. So the request has to say what becomes of that key.
 The same goes for any other device that has connected. Its label, its expiry and its state can all
-be edited, so none of them tells who has a copy of its file. Nor need that somebody have used the
-file yet. So only an unused device whose label or name is already its new person's needs no choice.
+be edited, so none of them tells who has a copy of its file. Somebody may also have the file without
+having used it. So only an unused device that already bears its new person's name needs no choice.
 """
 
 from __future__ import annotations
@@ -99,7 +99,7 @@ def handover_of(
     former = peer.person_name if changes_hands or is_leaver else None
     if moves and not peer.identity and peer.owner and not may_be_one(peer.owner, new_name):
         former = peer.owner
-    is_anybodys = not peer.identity and not peer.owner and not may_be_one(peer.name, new_name)
+    has_unknown_recipient = not (peer.identity or peer.owner or may_be_one(peer.name, new_name))
     has_file = not is_placeholder(peer.public_key)
     return Handover(
         former_person=former,
@@ -107,7 +107,7 @@ def handover_of(
         keeps_key=has_file and not ends_key,
         own_group=None if command.drops_group else own_group or None,
         is_device_inactive=is_inactive or is_disabled,
-        may_be_in_use=moves and has_file and (place in sighted or is_anybodys),
+        may_be_in_use=moves and has_file and (place in sighted or has_unknown_recipient),
     )
 
 

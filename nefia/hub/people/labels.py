@@ -115,7 +115,8 @@ def refusals_to_invite(
             f"these devices may be {person.name}'s, and would escape that group or last day: "
             f"{listed(sorted(names))}",
             changed=False,
-            hint="first remove each, or give it to its real user",
+            hint="first remove each, or give it to its real user with Assign devices, under "
+            "People, which also adds a new person",
             reason="bears_name",
         )
         for person, names in devices.items()

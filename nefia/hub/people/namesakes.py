@@ -13,6 +13,7 @@ import unicodedata
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Mapping
 from functools import lru_cache
+from itertools import product
 from string import digits
 from typing import NamedTuple
 
@@ -23,25 +24,16 @@ from nefia.state.tunnels import rule
 
 _APOSTROPHES = re.compile("['\N{RIGHT SINGLE QUOTATION MARK}]")
 _ADDRESS = re.compile(r"([^\s@]+)@[^\s@]+")
-_BASE_LETTERS = str.maketrans("æøœłđðħ\N{LATIN SMALL LETTER DOTLESS I}", "aoolddhi")
-"""The Latin letters that Unicode does not divide into a letter and an accent."""
-_SPELLED_OUT = re.compile(r"(?:(?<=[aou])e|(?<=a)a)(?=[a-z])")
-"""The second letter where ä, ö, ü or å is written as two. A word's last letter stays: Joe, Sue."""
-
-
-def _plain(text: str) -> str:
-    """Return one form for müller, mueller and muller. `text` is in lower case."""
-    letters = unicodedata.normalize("NFKD", text)
-    unaccented = "".join([each for each in letters if not unicodedata.combining(each)])
-    return _SPELLED_OUT.sub("", unaccented.translate(_BASE_LETTERS))
-
-
-_IMPERSONAL_WORDS = _plain(
-    "laptop|notebook|desktop|pc|mac|macbook|phone|iphone|mobile|android|tablet|ipad|router"
-    "|device|loaner|spare|guest|home|work|old|new"
+_IMPERSONAL = re.compile(
+    r"(?:laptop|notebook|desktop|pc|mac|macbook|phone|iphone|mobile|android|tablet|ipad|router"
+    r"|device|loaner|spare|guest|home|work|old|new)?\d*|."
 )
-_IMPERSONAL = re.compile(rf"(?:{_IMPERSONAL_WORDS})?\d*|.")
 """The words of a device's name that say nothing about whose it is."""
+_BASE_LETTERS = str.maketrans("øłđðħ\N{LATIN SMALL LETTER DOTLESS I}", "olddhi")
+"""Unicode does not divide these into a letter and an accent."""
+_SPELLED_OUT = str.maketrans(
+    {"ä": "ae", "æ": "ae", "ö": "oe", "ø": "oe", "œ": "oe", "ü": "ue", "å": "aa", "þ": "th"}
+)
 
 
 class Match(NamedTuple):
@@ -62,7 +54,8 @@ class KnownPeople:
 
     def add(self, person: Person) -> None:
         """Let the later rows of a list find the person of an earlier row."""
-        for likeness in {it for text in _texts_of(person) for it in _likenesses_offered(text)}:
+        forms = _forms(*_texts_of(person))
+        for likeness in {it for text in forms for it in _likenesses_offered(text)}:
             self._by_likeness[likeness].append(person)
 
     def match(self, subject: str, name: str = "") -> Match:
@@ -75,7 +68,7 @@ class KnownPeople:
         Case and the signs between words make no difference. The same words in another order or
         with ü as u or ue are alike, and so are Ann Roe, ann.roe@example.com and ann-roe-phone.
         """
-        sought = {it for text in (subject, name) if text for it in _likenesses_sought(text)}
+        sought = {it for text in _forms(subject, name) if text for it in _likenesses_sought(text)}
         found = {person for it in sought for person in self._by_likeness.get(it, ())}
         alike = sorted(found, key=lambda person: (self._is_active(person), person.name, person.id))
         exact = [each for each in alike if each.identity == Identity.local(subject)]
@@ -108,8 +101,15 @@ def _spelling(text: str) -> str:
     return " ".join(re.split(r"[\s,-]+", _APOSTROPHES.sub("", folded))).strip()
 
 
+def _forms(*texts: str) -> list[str]:
+    """Return the texts, and Mueller besides Müller. `_words` takes care of Muller."""
+    with_accents = (each for each in texts if not each.isascii())
+    return [*texts, *(_spelling(each).translate(_SPELLED_OUT) for each in with_accents)]
+
+
 def _words(text: str) -> str:
-    plain = _plain(_spelling(text))
+    letters = unicodedata.normalize("NFKD", _spelling(text)).translate(_BASE_LETTERS)
+    plain = "".join([each for each in letters if not unicodedata.combining(each)])
     return " ".join(sorted(re.findall(r"[^\W_]+", plain))) or plain
 
 
@@ -144,6 +144,10 @@ def may_be_one(label: str, other: str) -> bool:
     One must have all words of the other: Fred, freds-phone and fred.lang@example.com may be Fred
     Lang. Fred Roe may not, and neither may Visitor 1 be Visitor 2.
     """
+    return any(_may_be_one(*pair) for pair in product(_forms(label), _forms(other)))
+
+
+def _may_be_one(label: str, other: str) -> bool:
     if _spelling(label) == _spelling(other):
         return True
     if _ADDRESS.fullmatch(label) and _ADDRESS.fullmatch(other):
@@ -169,18 +173,22 @@ def may_abridge(label: str, name: str) -> bool:
 
 @lru_cache(maxsize=1024)
 def _logins_of(name: str) -> frozenset[str]:
+    return frozenset(login for form in _forms(name) for login in _joined_names(form))
+
+
+def _joined_names(name: str) -> list[str]:
     in_order = re.split(r"[\s._]+", _spelling(name).partition("@")[0])
     words = [word for each in in_order for word in _personal_words(each)]
     if len(words) < 2:
-        return frozenset()
+        return []
     first, last = words[0], words[-1]
-    return frozenset([first + last, last + first, first[0] + last])
+    return [first + last, last + first, first[0] + last]
 
 
 @lru_cache(maxsize=1024)
 def _logins_in(label: str) -> frozenset[str]:
     """An initial may stand apart, as in Y. Nix."""
-    words = _own_words(label)
+    words = [word for form in _forms(label) for word in _own_words(form)]
     initials = [each for each in words if len(each) == 1]
     return frozenset([*words, *(initial + word for initial in initials for word in words)])
 
@@ -191,11 +199,11 @@ def possible_owners(labels: Iterable[str], people: Mapping[Person, Iterable[str]
     `people` has the names of each person's devices. One shared word is enough: bobs-phone and bob2
     may belong to Bob Roe, or to whoever has bob-laptop.
     """
-    words = {word for label in labels for word in _personal_words(label)}
+    words = {word for label in _forms(*labels) for word in _personal_words(label)}
     stems = {_stem(each) for word in words for each in (word, word.rstrip(digits))}
 
     def has_stem(texts: Iterable[str]) -> bool:
-        return any(_stem(word) in stems for text in texts for word in _personal_words(text))
+        return any(_stem(word) in stems for it in _forms(*texts) for word in _personal_words(it))
 
     found = [who for who, devices in people.items() if has_stem([*_texts_of(who), *devices])]
     return sorted(found, key=lambda person: (person.name, person.id))

@@ -30,11 +30,12 @@ async def add(office, name, **settings):
         ("freds-phone", "Fred Lang", True),
         ("dora-phone-2", "Dora", True),
         ("Jürgen Müller", "juergen.mueller@example.com", True),
-        ("mueller-laptop", "Jurgen Muller", True),
+        ("muller-laptop", "Jürgen Müller", True),
+        ("joes-phone", "Joe Lang", True),
+        ("Koch", "Koech", False),
         ("Søren Åberg", "Soeren Aaberg", True),
         ("Łukasz Weiß", "lukasz-weiss-phone", True),
-        ("guest-7", "Guest 7 laptop", False),
-        ("Joe", "Jo", False),
+        ("Soren", "Søren Åberg", True),
         ("Fred Roe", "Fred Lang", False),
         ("Visitor 1", "Visitor 2", False),
         ("fred@example.com", "fred@example.org", False),
@@ -53,6 +54,9 @@ def test_which_names_may_be_one_human(label, other, is_one):
         ("Y. Nix", "Yara Nix", True),
         ("ynix", "yara.nix@example.com", True),
         ("yaranix-laptop", "Yara Nix", True),
+        ("jmueller", "Jürgen Müller", True),
+        ("J. Müller", "Juergen Mueller", True),
+        ("aevans", "Ann Evans", True),
         ("dana-laptop", "Ana Diaz", False),
         ("T. Nix", "Yara Nix", False),
         ("Visitor 1", "Visitor 10", False),
@@ -368,7 +372,7 @@ async def test_a_list_leaves_out_the_guest_whose_labelled_device_would_escape(of
     preview = await ada("invite_many", guests=guests)
     cleo, dan = (await ada("invite_many", guests=guests, confirmed=preview["digest"]))["results"]
 
-    assert cleo["problem"].endswith("would escape that group or last day: pc")
+    assert "would escape that group or last day: pc; first remove" in cleo["problem"]
     assert not cleo["url"]
     assert dan["url"]
 
