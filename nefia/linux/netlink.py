@@ -316,7 +316,8 @@ class Netlink:
 
     def __del__(self) -> None:
         # Plans hold these sockets, and are dropped without being closed.
-        self.close()
+        if hasattr(self, "_socket"):  # A kernel that lacks the subsystem has made none.
+            self.close()
 
     def request(self, content: bytes) -> list[bytes]:
         """Send messages, and return the bodies of the answers that carry data.

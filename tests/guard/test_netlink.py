@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import gc
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -117,3 +118,12 @@ def test_a_long_list_is_read_to_its_end() -> None:
             "False",
             "1",
         ]
+
+
+def test_a_subsystem_that_the_kernel_lacks_is_an_error_without_a_traceback(monkeypatch):
+    unraisable = []
+    monkeypatch.setattr("sys.unraisablehook", unraisable.append)
+    with pytest.raises(OSError, match="Protocol not supported"):
+        Netlink(99)
+    gc.collect()
+    assert not unraisable

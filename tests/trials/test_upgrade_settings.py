@@ -22,7 +22,9 @@ from tests.lab.observer import Check
 from tests.lab.procedures import MANUAL, PUSH, YAML, add_peers, edit, lead_with, own_config
 from tests.lab.site import Site
 from tests.lab.watches import elections
+from tests.lab.without_nftables import run_without_nftables
 from tests.trials.package_steps import image_of_release, invocations, upgrade
+from tests.trials.units.steps import VIRTUAL_IP, codes, wire
 from tests.trials.upgrade_settings import ACCEPTED, REFUSED, REFUSED_REACTORS, Change, command
 from tests.waiting import at_leisure
 
@@ -76,6 +78,11 @@ def verdict(machine: NspawnMachine) -> str:
     """Return why `status --check` fails, or "" if it passes."""
     done = machine.run("nefia", "cluster", "status", "--check", check=False)
     return done.stdout + done.stderr if done.returncode else ""
+
+
+def log_since_start(machine: NspawnMachine) -> str:
+    ids = (machine.show(unit, "InvocationID") for unit in ("nefia", "nefia-guard"))
+    return machine.run("journalctl", *(f"_SYSTEMD_INVOCATION_ID={it}" for it in ids)).stdout
 
 
 def require_working_services(leader: NspawnMachine) -> None:
@@ -184,15 +191,62 @@ def test_each_machine_returns_from_a_reboot_and_runs_the_services(site: Site):
         require_working_services(machine)
 
 
+def form_plain_cluster(site: Site, timeouts, service: str) -> None:
+    for machine in site.machines:
+        machine.write(YAML, f"{own_config(machine, timeouts)}services:\n  - {service}\n")
+    site.machines[0].type("nefia cluster init")
+    for machine in site.machines:
+        machine.type("systemctl enable --now nefia")
+    add_peers(site)
+
+
+def test_a_virtual_ip_on_another_link(image: Path, package: Path, timeouts):
+    with scratch() as disks, Site(disks, nspawn(image)) as site:
+        *others, stray = site.machines
+        for machine in others:
+            wire(machine, "10.1.0")
+        wire(stray, "10.2.0")
+        form_plain_cluster(site, timeouts, VIRTUAL_IP)
+        at_leisure(
+            lambda: "virtual_ip_on_other_link" in codes(stray, "warnings"), "0.9.0 has seen it"
+        )
+
+        assert "virtual_ip_on_other_link" in refusal(site, package)
+
+        wire(stray, "10.1.0")
+        upgrade(site, package)
+        site.healthy()
+
+
+def test_a_virtual_ip_on_a_kernel_without_nftables(image: Path, package: Path):
+    """With longer timeouts than the default ones, the address's lifetime would be enough."""
+
+    def scene() -> None:
+        with scratch() as disks, Site(disks, nspawn(image)) as site:
+            for machine in site.machines:
+                wire(machine, "10.1.0")
+            site.observer.waive(Check.TRACEBACK, because="0.9.0 logs one for each socket it lacks")
+            form_plain_cluster(site, {}, VIRTUAL_IP)
+
+            said = refusal(site, package)
+            assert "weak_fencing" in said
+            assert "Traceback" not in said
+
+            for machine in site.machines:
+                edit(machine, "services:\n", "ignore_warnings: [weak_fencing]\nservices:\n")
+                machine.type("systemctl reload nefia")
+            upgrade(site, package)
+            for machine in site.machines:
+                assert "Traceback" not in log_since_start(machine)
+            site.healthy()
+
+    run_without_nftables(scene)
+
+
 def test_a_cluster_without_mtls_on_public_addresses(image: Path, package: Path, timeouts):
     """It needs a site of its own, whose switch leads nowhere."""
     with scratch() as disks, Site(disks, nspawn(image), network=Network("11.0.0.")) as site:
-        for machine in site.machines:
-            machine.write(YAML, f"{own_config(machine, timeouts)}services:\n  - {IDLE}\n")
-        site.machines[0].type("nefia cluster init")
-        for machine in site.machines:
-            machine.type("systemctl enable --now nefia")
-        add_peers(site)
+        form_plain_cluster(site, timeouts, IDLE)
         site.healthy()
 
         assert "tls_enabled: false" in refusal(site, package)

@@ -14,7 +14,7 @@ from tests.lab.machines.nspawn import nspawn
 from tests.lab.procedures import PUSH, YAML, form_cluster, own_config, status_of
 from tests.lab.site import Site
 from tests.trials.programs.steps import MOVE_SECONDS
-from tests.trials.units.steps import codes, configure
+from tests.trials.units.steps import VIRTUAL_IP, codes, configure, wire
 from tests.waiting import at_leisure
 
 INSTALL = """set -e
@@ -23,7 +23,6 @@ apt-get install --yes --no-install-recommends postgresql
 rm /usr/sbin/policy-rc.d
 """
 DATABASE = "{name: db, kind: systemd, unit: postgresql.service}"
-VIRTUAL_IP = "{name: ip, kind: address, address: 10.1.0.10/24, interface: lan1}"
 JOB = "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=/bin/date\n"
 
 
@@ -35,13 +34,6 @@ def site(debian, image, timeouts) -> Iterator[Site]:
         first.write(YAML, own_config(first, timeouts))
         form_cluster(first, second)
         yield site
-
-
-def wire(machine, network: str) -> None:
-    number = machine.node_id[-1]
-    machine.type("ip link delete lan1; ip link add lan1 type veth peer name other")
-    machine.type("ip link set other up && ip link set lan1 up")
-    machine.type(f"ip address add {network}.{number}/24 dev lan1")
 
 
 def has_database(machine) -> bool:
