@@ -120,7 +120,8 @@ def test_the_daemon_hears_how_long_the_period_lasts(push_at):
     request, _ = push_at("2026-03-28 00:00", *options)
     assert [task.key for task in request.tasks] == ["r@2026-W13/a"]
     period = request.period
-    assert (period.schedule, period.ends_in.ms, period.only_newest) == ("r", 47 * 3_600_000, True)
+    assert period.schedule.startswith("r/")
+    assert (period.ends_in.ms, period.only_newest) == (47 * 3_600_000, True)
 
 
 @pytest.mark.parametrize(

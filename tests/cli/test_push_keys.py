@@ -55,6 +55,23 @@ def test_two_schedules_without_keys_are_told_apart(tmp_path, monkeypatch):
         assert "its own --key" in run("queue", "push", *DAILY, "true").stderr
 
 
+@pytest.mark.parametrize(
+    ("key", "later", "state"),
+    [
+        ((), '"backup"', "cancelled"),
+        ((), '"poll"', "pending"),
+        (("--key=k",), '"poll"', "cancelled"),
+    ],
+)
+def test_only_newest_cancels_no_other_job(tmp_path, monkeypatch, key, later, state):
+    with queue_in(tmp_path) as (_, machine):
+        for now, payload in ((1200.0, '"backup"'), (1260.0, later)):
+            monkeypatch.setattr("time.time", lambda now=now: now)
+            pushed = run("queue", "push", *key, "--period=1m", "--only-newest", payload)
+            assert pushed.exit_code == 0, pushed.stderr
+    assert machine.get_task("1").state == state
+
+
 @pytest.mark.parametrize("option", ["--host", "--hosts"])
 def test_a_second_host_does_not_replace_the_first(tmp_path, option):
     with FakeDaemon(tmp_path) as daemon:

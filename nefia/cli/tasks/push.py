@@ -10,7 +10,7 @@ import json
 import math
 import time
 from datetime import datetime
-from functools import partial
+from hashlib import blake2b
 from typing import Any, TypeAlias, get_args
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
@@ -192,11 +192,15 @@ def _tasks_in(setup: Setup, answer: Answer[Any]) -> list[api.Task]:
     ]
 
 
+def _job_of(payload: object) -> str:
+    """Return a digest of a payload, which is all that tells schedules without --key apart."""
+    return blake2b(json.dumps(payload, sort_keys=True).encode(), digest_size=8).hexdigest()
+
+
 def _require_same_job(tasks: list[api.Task], payload: Json) -> None:
     """Raise Conflict if two schedules share the queue's name, and so the keys of its periods."""
-    text = partial(json.dumps, sort_keys=True)  # As values, 1 and true would be equal.
-    own = text(json.loads(payload.text))
-    if other := next((each for each in tasks if text(each.payload) != own), None):
+    own = _job_of(json.loads(payload.text))
+    if other := next((each for each in tasks if _job_of(each.payload) != own), None):
         raise Conflict(
             f"task {other.id} has this period's key and another payload, so this job would never "
             "run",
@@ -237,7 +241,7 @@ def _put_into_period(
     zone: ZoneInfo | None,
     only_newest: bool,
 ) -> None:
-    """Give the task the key SCHEDULE@PERIOD, so that a second push in this period adds nothing."""
+    """Give the task the key KEY@PERIOD, so that a second push in this period adds nothing."""
     if isinstance(length, Duration):
         if zone is not None:
             raise click.UsageError("--zone needs --period day, week or month.")
@@ -249,8 +253,9 @@ def _put_into_period(
         )
     else:
         period = calendar_period(now, length, zone)
-    schedule = task.key or task.queue
-    task.key = f"{schedule}@{period.name}"
+    # --only-newest goes by this name, and must not cancel the queue's other jobs.
+    schedule = task.key or f"{task.queue}/{_job_of(json.loads(task.payload.text))}"
+    task.key = f"{task.key or task.queue}@{period.name}"
     ends_in = Duration(f"{max(math.ceil(period.end - now), 0)}s")
     task.period = api.PeriodParams(schedule, ends_in, only_newest)
 
@@ -291,9 +296,8 @@ def _for_next_period(
         return None
     later = _request(now + hour.seconds, **params)
     # The next firing must still find these keys, even if their tasks have ended at once.
-    ends_in = Duration(f"{hour.shift + hour.seconds}s")
-    schedule = params["key"] or tasks[0].queue
-    later.period = api.PeriodParams(schedule, ends_in, bool(params["only_newest"]))
+    assert later.period is not None
+    later.period.ends_in = Duration(f"{hour.shift + hour.seconds}s")
     if isinstance(later, api.QueuePushMany) and isinstance(request, api.QueuePushMany):
         pairs = zip(request.tasks, later.tasks, strict=True)
         later.tasks = tuple(then if then.host in due else present for present, then in pairs)
