@@ -210,8 +210,8 @@ class Handover(Struct, frozen=True, kw_only=True):
     is_device_inactive: bool = False
     """The device has itself expired, or is disabled."""
     may_be_in_use: bool = False
-    """The device changes hands, and somebody has connected with its key. Or it has no owner label,
-    and its name does not say that its file went to its new person."""
+    """The device changes hands, and somebody has connected with its key. Or it is nobody's, and its
+    owner label, or else its name, is not just the name of its new person."""
 
     @property
     def has_former_user(self) -> bool:

@@ -120,6 +120,7 @@ class Planner:
         steps: list[Step] = []
         if is_new and person.name not in self._added:
             self._added[person.name] = person
+            self._added[person.id] = person  # A refusal of a later row advises to give the id.
             self._known.add(person)
             steps.append(ChangePerson(person.identity, person.name))
         return Row(result, [*steps, command] if command else [])

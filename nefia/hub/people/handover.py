@@ -26,7 +26,7 @@ from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.lost_keys import is_placeholder, new_ended_key, unknown_preshared_key
 from nefia.hub.peers.peer_directory import PeerDirectory
-from nefia.hub.people.namesakes import may_be_one
+from nefia.hub.people.namesakes import is_one_name, may_be_one
 from nefia.state.commands import AssignDevice
 from nefia.state.records import PeerProfile, Person
 from nefia.state.tunnels import group_sources, rule
@@ -99,7 +99,7 @@ def handover_of(
     former = peer.person_name if changes_hands or is_leaver else None
     if moves and not peer.identity and peer.owner and not may_be_one(peer.owner, new_name):
         former = peer.owner
-    has_unknown_recipient = not (peer.identity or peer.owner or may_be_one(peer.name, new_name))
+    has_unknown_recipient = not (peer.identity or is_one_name(peer.owner or peer.name, new_name))
     has_file = not is_placeholder(peer.public_key)
     return Handover(
         former_person=former,

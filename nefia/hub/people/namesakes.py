@@ -156,6 +156,15 @@ def _may_be_one(label: str, other: str) -> bool:
     return bool(fewer) and fewer <= more
 
 
+def is_one_name(label: str, name: str) -> bool:
+    """Return whether a label has a name's words and no others, as ann-roes-phone has Ann Roe's.
+
+    Ann may be another Ann, and "Ann Roe, Bob Lang" names two people.
+    """
+    of_label, of_name = ({*map(_telling_words, _forms(each))} for each in (label, name))
+    return _spelling(label) == _spelling(name) or any(of_label & of_name)
+
+
 @lru_cache(maxsize=1024)
 def _telling_words(text: str) -> frozenset[str]:
     """Numbers and initials tell people apart, but alone they name nobody."""

@@ -74,6 +74,18 @@ async def test_one_problem_prevents_all_assignments(office, pair, problem):
     assert await states(office) == before
 
 
+async def test_the_id_in_a_refusal_means_the_new_person_of_an_earlier_row(office):
+    for name in ("one", "two"):
+        await office.tunnel("add", name=name, owner="Björn Groß", public_key=new_key())
+    preview = await assign(office, ("one", "Björn Groß"), ("two", "Bjoern Gross"), dry_run=True)
+    first, second = preview["results"]
+    assert first["person_id"] in second["problem"]
+
+    await assign(office, ("one", "Björn Groß"), ("two", first["person_id"]))
+
+    assert await states(office) == {"Björn Groß": ("active", 2)}
+
+
 async def test_the_portal_keeps_its_limits_in_a_list(office):
     eve, bob = await office.sign_in("eve", "it"), await office.sign_in("bob")
     own = (await eve.add_device("phone"))["name"]

@@ -215,8 +215,9 @@ async def test_a_guests_device_that_is_relabelled_needs_a_choice(office):
 
 
 @pytest.mark.parametrize("door", [assign, assign_many, assign_in_portal, assign_many_in_portal])
-async def test_a_device_without_a_label_needs_a_choice_although_it_is_unused(office, door):
-    await office.tunnel("add", name="laptop", public_key=(key := new_key()))
+@pytest.mark.parametrize("owner", ["", "Ivy Larsen", "Lea, Ivy"])
+async def test_an_unused_device_that_may_be_anothers_needs_a_choice(office, door, owner):
+    await office.tunnel("add", name="laptop", owner=owner, public_key=(key := new_key()))
     await office.ask("person_add", name="Ivy")
 
     with pytest.raises(Conflict, match="its former user may have a copy"):

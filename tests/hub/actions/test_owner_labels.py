@@ -267,7 +267,7 @@ async def test_a_removal_finds_the_leavers_name_in_other_forms(office):
     await add(office, "freds-phone")
     await add(office, "fred-pc", owner="Fred Roe")
     await add(office, "fred-mac")
-    await office.ask("person_assign", service="wg0", name="fred-mac", who="Fred Roe")
+    await office.ask("person_assign", service="wg0", name="fred-mac", who="Fred Roe", keep_key=True)
 
     removed = await office.ask("person_remove", who="Fred Lang")
 
