@@ -72,7 +72,7 @@ def work(ask, name):
     for number, queue in enumerate(("mail", "backup", "mail", "default") * 3):
         ask("queue_push", queue=queue, payload={"round": name, "n": number, "big": 2**70})
     ask("queue_push", tasks=[{"payload": 1.5, "key": name}, {"payload": "é", "host": "web-1"}])
-    ask("queue_push", payload=None, key=name)
+    ask("queue_push", payload=1.5, key=name)
     later = ask("queue_push", payload=[], delay="100h", priority=7)["task"]
     ask("queue_push", payload="once", max_attempts=1, priority=9, queue="fragile")
 
