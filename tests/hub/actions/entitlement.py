@@ -884,6 +884,16 @@ class Company:
         self.dropped = {key: each for key, each in present.items() if key not in self.devices}
         for name in self.people:
             self.revoke(name, self.sign_ins + self.open_links)
+        await self.clear_restored_labels()
+
+    async def clear_restored_labels(self) -> None:
+        """A restore brings back the label of a device that has gone to nobody since.
+
+        The ledger knows no labels, whose refusals are the subject of `test_owner_labels`.
+        """
+        for key, device in self.devices.items():
+            if device.owner is None and (await self.office.peer(key))["owner"]:
+                await self.office.tunnel("set", name=key, unset=["owner"], keep_key=True)
 
     async def fail_over(self, _: str) -> None:
         if len(self.office.cluster.up) > 1:
