@@ -18,6 +18,7 @@ from nefia.linux import netlink, syscalls, wireguard
 from nefia.services.virtual_ip import claims
 from tests import ROOT
 from tests.lab.hosts import needs
+from tests.packaged import lock_for
 from tests.trials.foreign_python import assert_tests_pass
 from tools.debian_system import system
 
@@ -80,7 +81,7 @@ def install_wheels(python: str, target: Path) -> None:
     argv = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--require-hashes"]
     argv += ["--only-binary=:all:", "--no-compile", f"--python-version={python}"]
     argv += [f"--target={target}", *(f"--platform={each}" for each in platforms)]
-    subprocess.run([*argv, "-r", ROOT / "packaging/requirements.txt"], check=True)
+    subprocess.run([*argv, "-r", lock_for(python, target.parent)], check=True)
 
 
 @pytest.mark.parametrize("python", GLIBC_OF_PYTHON)
