@@ -72,7 +72,7 @@ def test_a_route_that_a_device_adds_to_its_file_opens_nothing(hub):
 
 def test_a_leavers_copy_of_a_file_stays_dead_when_the_laptop_is_handed_on(hub):
     hub.connect(hub.add("laptop"))
-    for command in ("add Lea", "assign Lea laptop", "suspend Lea", "unassign laptop"):
+    for command in ("add Lea", "assign Lea laptop --keep-key", "suspend Lea", "unassign laptop"):
         hub.run(f"person {command}")
 
     assert hub.node.host.run("wg", "show", "wg0", "peers").startswith("NEED/KEY")
@@ -99,7 +99,7 @@ def test_a_contractors_device_without_a_group_does_not_get_the_default(hub):
     hub.connect(hub.add("phone"))
     hub.run(f"tunnel access allow contractors {STORAGE}")
     hub.add("laptop", "--group contractors")
-    for command in ("add Gina", "assign Gina laptop", "assign Gina phone --keep-key"):
+    for command in ("add Gina", "assign Gina laptop --keep-key", "assign Gina phone --keep-key"):
         hub.run(f"person {command}")
 
     assert not hub.opens(OFFICE)

@@ -412,6 +412,8 @@ def test_a_lease_of_the_past_begins_nothing(tmp_path: Path) -> None:
         assert process.start(shell("sleep 1000")) == "there is no lease"
 
 
+# It forks in pytest's process, in which earlier tests may have left Trio's idle threads.
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
 def test_nothing_is_executed_after_its_time(tmp_path: Path) -> None:
     """That holds however long the delay between the decision and the exec is."""
     children = Children("test:test")
