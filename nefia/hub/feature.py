@@ -140,6 +140,7 @@ class HubServices:
         site.nursery.start_soon(self._resolvers.watch_firewalls)
         if site.has_guard:
             site.nursery.start_soon(self._enforcers.adopt_leftovers)
+            site.nursery.start_soon(self._watches.adopt_leftovers)
             site.nursery.start_soon(stay_prepared, site.node, site.clock)
             site.nursery.start_soon(claim_mapping.follow, site.node, site.clock)
         if site.has_guard or is_container():

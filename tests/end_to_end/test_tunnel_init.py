@@ -109,6 +109,7 @@ def test_a_tunnel_that_is_not_configured_any_more_is_cleaned_up(site, tmp_path):
     with (tmp_path / "wg0.conf").open("a") as file:
         file.write("PostUp = nft add table own\nPostDown = nft delete table own\n")
     site.form()
+    until(lambda: "nefia_answers" in host.run("nft", "list", "tables"), "its last table is made")
     for number in (signal.SIGSTOP, signal.SIGKILL):
         host.signal_all(number)
     daemon.kill()

@@ -19,7 +19,7 @@ from contextlib import closing, suppress
 
 from nefia.hub.access.expressions import AddressSet, IntervalSet, named
 from nefia.hub.access.layout import HOOKS, Layout
-from nefia.hub.link.kept_table import KeptTable, in_table_name
+from nefia.hub.link.kept_table import KeptTable, in_table_name, interfaces_with_table
 from nefia.linux import nftables as nft
 from nefia.linux.netlink import CREATE, NETLINK_NETFILTER, Netlink, attribute
 from nefia.linux.nftables import nest, number
@@ -234,11 +234,7 @@ class AccessTables:
 
 def interfaces_with_copy(configured: Iterable[str]) -> set[str]:
     """Return the interfaces that have a plain table, even if they are gone. Raises OSError."""
-    links = (name for _, name in socket.if_nameindex())
-    known = {in_table_name(each): each for each in (*links, *configured)}
-    tables = (chain.table for chain in nft.base_chains(nft.FORWARD))
-    names = {table.removeprefix(_COPY) for table in tables if table.startswith(_COPY)}
-    return {known.get(name, name) for name in names}
+    return interfaces_with_table(_COPY, nft.FORWARD, configured)
 
 
 def probe(layout: Layout, *, is_owned: bool = True) -> None:

@@ -21,10 +21,12 @@ from nefia.base.clock import NodeClock, tick
 from nefia.hub.access.member_ports import MemberPorts
 from nefia.hub.answers.device_watch import DeviceWatch
 from nefia.hub.answers.reader import Reader
-from nefia.hub.answers.table import AnswerTable
+from nefia.hub.answers.table import PREFIX, AnswerTable
 from nefia.hub.answers.watch import Hub, Watch
 from nefia.hub.link.device import link_exists
+from nefia.hub.link.kept_table import interfaces_with_table
 from nefia.hub.service import Tunnel
+from nefia.linux.nftables import PREROUTING
 from nefia.state.cluster.conditions import OpenCondition
 
 POLL_SECONDS = 3.0
@@ -93,6 +95,23 @@ class Watches:
                 scope.shield = True
                 for interface in [*self._runs]:
                     await self._remove(interface)
+
+    async def adopt_leftovers(self) -> None:
+        """Have a killed daemon's tables removed, also of tunnels that are not configured any more.
+
+        A table whose link exists may be another daemon's, so each waits until its link is gone.
+        """
+        try:
+            left = await trio.to_thread.run_sync(
+                interfaces_with_table, PREFIX, PREROUTING, abandon_on_cancel=True
+            )
+        except OSError:  # A kernel without nftables has no tables.
+            return
+        while left:
+            await tick(self._clock, POLL_SECONDS)
+            for interface in [each for each in left if not link_exists(each)]:
+                self._tables.setdefault(interface, AnswerTable(interface))
+                left.remove(interface)
 
     def _running(self) -> dict[str, Tunnel]:
         tunnels = self._find_tunnels().values()

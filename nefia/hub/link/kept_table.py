@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import socket
+from collections.abc import Iterable
+
 from nefia.linux import nftables as nft
 from nefia.linux.netlink import attributes_in
 
@@ -11,6 +14,18 @@ _HANDLE = 3
 def in_table_name(interface: str) -> str:
     """Return an interface's name as it stands in the name of a table."""
     return nft.table_name(interface).removeprefix(nft.table_name(""))
+
+
+def interfaces_with_table(prefix: str, hook: int, configured: Iterable[str] = ()) -> set[str]:
+    """Return the interfaces that have such a table, even if they are gone. Raises OSError.
+
+    The table's name is `prefix` and the interface, and it has a chain at `hook`.
+    """
+    links = (name for _, name in socket.if_nameindex())
+    known = {in_table_name(each): each for each in (*links, *configured)}
+    tables = (chain.table for chain in nft.base_chains(hook))
+    names = {table.removeprefix(prefix) for table in tables if table.startswith(prefix)}
+    return {known.get(name, name) for name in names}
 
 
 class KeptTable(nft.Table):
