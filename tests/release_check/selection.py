@@ -16,11 +16,11 @@ GATE = (
     "compose-life-debian",
     "tests-1",
     "tests-2",
-    "oracle",
     "compose-fence-debian",
-    "seeds-jobs",
     "data",
     "compose-care-debian",
+    "oracle:short",
+    "seeds-jobs:short",
     "tests-simulated-1:short",
     # What is shipped, and an upgrade.
     "package-bookworm",

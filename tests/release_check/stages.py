@@ -129,7 +129,7 @@ def scenarios(*names: str) -> str:
 
 
 SIMULATIONS = (
-    Stage("oracle", [f"{SIMULATE} availability --seconds 10 --seeds {{2|200}}"]),
+    Stage("oracle", [f"{SIMULATE} availability --seconds 10 --seeds {{60|200}}"]),
     Stage("fuzz", ["tests.fuzz.run --seed $SEED --inputs {10000|500000|6000000}"]),
     Stage("seeds-core", [f"{SIMULATE} core --seeds {{4|300|5000}} --hash-seeds {{1|20}}"]),
     Stage(
@@ -137,7 +137,7 @@ SIMULATIONS = (
         [f"{SIMULATE} daemon --seconds 30 --seeds {{2|60|1000}} --hash-seeds {{1|10}}"],
     ),
     Stage(
-        "seeds-jobs", [f"{SIMULATE} jobs --seconds 40 --seeds {{4|200|2000}} --hash-seeds {{1|4}}"]
+        "seeds-jobs", [f"{SIMULATE} jobs --seconds 40 --seeds {{60|200|2000}} --hash-seeds {{1|4}}"]
     ),
     Stage("seeds-workers", [f"{SIMULATE} workers --seconds 20 --seeds {{2|60|1000}}"]),
     Stage("seeds-kv", [f"{SIMULATE} kv --seconds 30 --seeds {{2|60|1000}} --hash-seeds {{1|4}}"]),

@@ -77,7 +77,8 @@ def test_the_gate_and_the_long_checks_have_each_whole_stage_once():
 
 def test_the_gate_keeps_the_stages_that_have_found_most_bugs():
     on_daemons = {"tests-1", "tests-2", "tests-3", "tests-alone"}
-    assert {"landing", "oracle", "seeds-jobs", "upgrades-busy", *on_daemons} <= set(GATE)
+    simulators = {"oracle:short", "seeds-jobs:short"}
+    assert {"landing", "upgrades-busy", *simulators, *on_daemons} <= set(GATE)
 
 
 @pytest.mark.parametrize("name", ["docker-upgrade:short", "guest:short"])
