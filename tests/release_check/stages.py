@@ -363,17 +363,16 @@ UNDER_LOAD = "deletes or thousand or outlasts"
 CONNECTIONS = end_to_end("open_connections")
 SURVIVAL = "survive or outlast"
 CLIENTS = "client or gateway"
-ONLY_ON_THE_HOST = "last_release or amid_applies"
-"""The guest lacks the git history for the first test. The second never lets the processor rest,
-which takes an emulator too long. The stage `tests` runs both."""
+ONLY_ON_THE_HOST = "amid_applies"
+"""It never lets the processor rest, which takes an emulator too long. The stage `tests` runs it."""
 ACCESS = end_to_end("access", "flows")
-COPIES = f"not ({SURVIVAL} or {CLIENTS} or {ONLY_ON_THE_HOST})"
+COPIES = f"not ({SURVIVAL} or {CLIENTS})"
 KERNEL = (
     kernel("guard", for_guest_in("tests/guard/"), sample="kernel_lease"),
     kernel("tables", for_guest_in("tests/hub/"), sample="inherited_entries"),
     kernel("system", f"tests/kernel --ignore {HUBS}", sample="module"),
     kernel("host", end_to_end("networkd", "like_wg_quick", "protection"), sample="networkd"),
-    kernel("access", f"{ACCESS} -k 'not ({ONLY_ON_THE_HOST})'", sample="flows"),
+    kernel("access", f"{ACCESS} -k 'not {ONLY_ON_THE_HOST}'", sample="flows"),
     kernel("gateway", end_to_end("gateway", "tunnel_test"), sample="test_gateway"),
     kernel("hubs", f"{HUBS} -k 'not ({UNDER_LOAD})'", sample="apparmor"),
     kernel("load", f"{HUBS} -k '{UNDER_LOAD}'", sample="deletes"),

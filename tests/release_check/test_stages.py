@@ -111,7 +111,7 @@ def test_each_trial_runs_once_and_each_sample_is_of_its_stage():
 @pytest.mark.release
 def test_each_test_of_the_guest_runs_once_and_each_sample_is_of_its_stage():
     staged = [*collected([*SESSION, "-k", ONLY_ON_THE_HOST])]
-    assert len(staged) == 2
+    assert len(staged) == 1
     for stage in KERNEL:
         [[_, *whole]] = stage.commands()
         [[_, *sample]] = stage.in_form(SHORT).commands()
