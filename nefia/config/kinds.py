@@ -225,7 +225,6 @@ def advice(config: Config) -> Iterator[str]:
     for advise in dict.fromkeys(kind_of(each).advice for each in config.services):
         yield from advise(config)
     yield from undeclared_workers(config.services)
-    yield from services.gained_groups(config)
     yield from (f"{each}." for each in missing_keys(config.services))
 
 

@@ -9,7 +9,8 @@ from nefia.base.errors import InvalidConfiguration
 from nefia.cli.dev.nodes import lay_out
 from nefia.config import carried_over, load
 from nefia.config.confinement import is_confined
-from nefia.config.kinds import advice, missing_keys
+from nefia.config.kinds import missing_keys
+from nefia.config.upgrade_steps import steps_before_upgrade
 from nefia.linux import landlock
 from nefia.node.settings import config_digests
 from nefia.provisioning.push.requirements import new_obstacles
@@ -137,7 +138,8 @@ def test_the_check_before_an_upgrade_names_the_gained_groups(node, monkeypatch, 
         node.make_data()
     node.path.write_text("services: [{name: web, kind: command, run: [sh], user: nobody}]")
     config = load(node.path, state_dir=str(node.state_dir), environ={}, is_root=True)
-    named = "From 0.10.0 on, web has the other groups of nobody: daemon." in advice(config)
+    said = " ".join(steps_before_upgrade(config))
+    named = "Before the upgrade: web will gain the other groups of nobody: daemon." in said
     assert named == is_upgrade
 
 

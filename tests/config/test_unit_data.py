@@ -3,11 +3,13 @@
 from collections import defaultdict
 
 import pytest
+from attrs import evolve
 
 from nefia.api.remarks.confinement import UnitDataNotDeclared
 from nefia.config import carried_over, units
 from nefia.config.kinds import missing_keys
 from nefia.config.schema.systemd import SystemdConfig
+from nefia.config.upgrade_steps import steps_before_upgrade
 from nefia.services import machine_faults
 from nefia.services.checks import eligibility
 from tests.config.workspace import loaded
@@ -58,3 +60,11 @@ def test_a_unit_from_before_the_upgrade_goes_on_until_its_settings_change(tmp_pa
     assert refused(config_of(tmp_path)) == []
     assert missing_keys(config_of(tmp_path).services) == [FAULT]
     assert refused(config_of(tmp_path, ", on_failure: retry")) == [FAULT]
+
+
+def test_an_upgrade_asks_before_it_moves_such_a_unit(tmp_path):
+    config = config_of(tmp_path)
+    config = evolve(config, cluster=evolve(config.cluster, enabled=True, data_dir=tmp_path))
+    (tmp_path / carried_over.LOG_NAME).touch()
+    [step] = steps_before_upgrade(config)
+    assert step.startswith("Before the upgrade: shop will move")

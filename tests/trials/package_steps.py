@@ -49,7 +49,7 @@ def install(machine: Machine, package: Path) -> None:
     machine.type(f"{INSTALL} /var/tmp/{package.name}")
 
 
-def upgrade(site: Site, package: Path, *, check: bool = True) -> CompletedProcess[str]:
+def upgrade(site: Site, package: Path, *options: str, check: bool = True) -> CompletedProcess[str]:
     """Upgrade by the manual's playbook, with an `ssh` that enters the machines.
 
     Its `stdout` has all that it has printed. With `check`, a failure raises AssertionError.
@@ -64,7 +64,7 @@ def upgrade(site: Site, package: Path, *, check: bool = True) -> CompletedProces
         (site.directory / name).chmod(0o755)
     names = [machine.node_id for machine in site.machines]
     environment = os.environ | {"PATH": f"{site.directory}:{os.environ['PATH']}"}
-    argv = ["upgrade.sh", package, *names]
+    argv = ["upgrade.sh", *options, package, *names]
     done = subprocess.run(argv, env=environment, input="", stdout=PIPE, stderr=STDOUT, text=True)
     print(done.stdout, end="", flush=True)
     assert not (check and done.returncode), done.stdout

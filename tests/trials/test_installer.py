@@ -24,6 +24,7 @@ from tests.lab.procedures import (
     MANUAL,
     VIRTUAL_IP,
     YAML,
+    edit,
     first_config,
     follower,
     form_cluster,
@@ -253,6 +254,26 @@ def test_an_upgrade_replaces_all_processes_and_deletes_the_old_version(site: Sit
         assert running_build(machine) != before
         assert len([*machine.root.glob("usr/local/lib/nefia/version-*")]) == 1
     assert not started & invocations(site), "an old daemon or guard still runs"
+
+
+def test_an_upgrade_that_would_move_a_command_needs_a_yes(site: Site):
+    """Without its record of carried-over services, a node passes for one of 0.9.0."""
+    machine = follower(site)
+    record = "/var/lib/nefia/carried-over.json"
+    ledger = "services:\n  - {name: ledger, kind: command, run: [sleep, infinity]}\n"
+    machine.type(f"cp /{YAML} /root/nefia.yaml && mv {record} /root")
+    edit(machine, "services:\n", ledger)
+    started = invocations(site)
+
+    assert "Before the upgrade: ledger will move" in machine.type(SCRIPT, fails=True)
+    assert invocations(site) == started
+
+    machine.type(f"{SCRIPT} --yes")
+    assert invocations(site) != started
+
+    machine.type(f"cp /root/nefia.yaml /{YAML} && mv /root/carried-over.json {record}")
+    machine.type("systemctl restart nefia")
+    site.healthy()
 
 
 def test_a_copied_unit_gets_a_warning(site: Site):

@@ -157,7 +157,7 @@ def hub(site: Site, package: Path, earlier_hub: ManualHub) -> ManualHub:
     before = elections(site)
     started = invocations(site)
     with watched(earlier_hub):
-        upgrade(site, package)
+        upgrade(site, package, "--yes")
         first = site.machines[0]
         edit(first, "    kind: command\n", "    kind: command\n    accept_local_data: []\n")
         at_leisure(lambda: first.succeeds(PUSH), "all nodes know the key that status asks for")

@@ -165,7 +165,7 @@ def test_the_upgrade_succeeds_and_moves_the_services_once(site: Site, package: P
     before = elections(site)
 
     # It ends with the faults of the next test, if they have appeared by then.
-    done = upgrade(site, package)
+    done = upgrade(site, package, "--yes")
 
     assert "All hosts are upgraded." in done.stdout
     assert [__version__ in installed(each) for each in site.machines] == [True] * 3
@@ -253,7 +253,7 @@ def test_a_cluster_without_mtls_on_public_addresses(image: Path, package: Path, 
 
         for machine in site.machines:
             edit(machine, "  enabled: true\n", "  enabled: true\n  tls_enabled: false\n")
-        upgrade(site, package)
+        upgrade(site, package, "--yes")
         site.serving()
 
 
@@ -271,10 +271,14 @@ def test_a_command_keeps_its_local_data_by_the_pages_steps(image: Path, package:
             return former.run("cat", str(RECORDS), check=False).stdout.split()
 
         at_leisure(records, "it has written")
+        with nothing_changes(site):
+            done = upgrade(site, package, check=False)
+        assert done.returncode == 1
+        assert "Before the upgrade: ledger will move" in done.stdout
         former.type("nefia service stop ledger")
         before = records()
 
-        upgrade(site, package)
+        upgrade(site, package, "--yes")
 
         assert site.leader() in others
         assert "has other files" in site.leader().type(

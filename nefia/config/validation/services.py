@@ -188,7 +188,10 @@ def gained_groups(config: Config) -> Iterator[str]:
                 gid = grp.getgrnam(group).gr_gid if group else pwd.getpwnam(user or "").pw_gid
                 if gids := other_groups(user, gid):
                     names = ", ".join(grp.getgrgid(gid).gr_name for gid in gids)
-                    yield f"From 0.10.0 on, {service.name} has the other groups of {user}: {names}."
+                    yield (
+                        f"{service.name} will gain the other groups of {user}: {names}. Take that "
+                        "user out of those that it must not have."
+                    )
 
 
 def check_no_accounts(config: Config) -> Iterator[Finding]:
