@@ -41,13 +41,16 @@ def await_code(node: Machine, code: str, level: str = "warning") -> None:
 
 
 def lose_the_forwarder(site: Site) -> list[str]:
-    """The scene asserts nothing. It returns the problems that status has in the outage."""
+    """The scene asserts nothing. It returns the problems that status has in the outage.
+
+    The devices' unanswered queries may be noticed before the spot check has found their cause.
+    """
     hub = DnsHub(site)
     internet = Internet(site, 4, SERVER)
     leader = hub.switch_on(Unbound(site, 55, forwarder=internet.ip))
     with internet.silent():
         deadline = time.monotonic() + LONG_ENOUGH_SECONDS
-        while not leader.problems() and time.monotonic() < deadline:
+        while "tunnel_dns_fails" not in codes(leader) and time.monotonic() < deadline:
             time.sleep(1)
         return leader.problems()
 
@@ -194,7 +197,8 @@ def test_own_names_do_not_depend_on_what_was_asked(workdir):
 
 def test_a_resolver_that_loses_its_forwarder_is_an_outage(workdir):
     with Site(workdir, count=1) as site:
-        [problem] = lose_the_forwarder(site)
+        problems = lose_the_forwarder(site)
+    [problem] = [each for each in problems if "answers none of its clients" not in each]
     assert "its devices cannot resolve names outside the VPN" in problem
     assert "192.0.2.55 resolves no names of the internet" in problem
 
