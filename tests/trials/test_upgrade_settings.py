@@ -208,7 +208,7 @@ def test_a_virtual_ip_on_another_link(image: Path, package: Path, timeouts):
         wire(stray, "10.2.0")
         form_plain_cluster(site, timeouts, VIRTUAL_IP)
         at_leisure(
-            lambda: "virtual_ip_on_other_link" in codes(stray, "warnings"), "0.9.0 has seen it"
+            lambda: "virtual_ip_on_other_link" in codes(stray, "remarks"), "0.9.0 has seen it"
         )
 
         assert "virtual_ip_on_other_link" in refusal(site, package)
