@@ -49,6 +49,7 @@ FOREIGN_NAMES = {
     *("accept_redirects", "fq_codel"),
     *("oom_score_adj", "stop_grace_period", "NEFIA_IMAGE", "NEFIA_OOM_SCORE_ADJ"),
 }
+REMOVED_NAMES = {"docs/operate/upgrading.md": {"path_not_root_only"}}
 
 
 def shown_commands(page):
@@ -159,7 +160,7 @@ def test_keys_codes_events_and_variables_exist(page):
     names = {span for span in code_spans(page) if re.fullmatch(r"[A-Za-z]+(_[A-Za-z0-9]+)+", span)}
     known = {key.rpartition(".")[2] for key, _ in all_settings(Config)}
     unknown = {name for name in names - known if name not in source()}
-    assert unknown <= FOREIGN_NAMES | {"nefia_ip_ADDRESS"}
+    assert unknown <= FOREIGN_NAMES | {"nefia_ip_ADDRESS"} | REMOVED_NAMES.get(page, set())
 
 
 def test_examples_that_are_left_to_other_tests_are_run_there():
