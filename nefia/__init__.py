@@ -9,7 +9,7 @@ is imported when it is first used; type checkers go by `__init__.pyi`.
 
 from importlib import import_module
 
-__version__ = "0.10.0"
+__version__ = "0.11.0"
 
 _EXPORTS = {
     "nefia.admin.kv_client": ("KeyValue", "KvClient"),

@@ -19,6 +19,7 @@ matter only to stored data.
      9  0.8.0         the key-value store, and expectations about all other groups
     10  0.9.0         the slots of the store's writers, and more keys and the logs of commands
     11  0.10.0        safe defaults
+    12  0.11.0        pushes on trial, a bounded and ordered queue, and one holder of a key
 """
 
 CODED_LEVEL = 4
@@ -34,4 +35,7 @@ HOW_TO_UPGRADE = (
 SAFE_DEFAULTS_LEVEL = 11
 """A member knows the keys, commands and rules of 0.10.0, which refuse what 0.9.0 warned of."""
 
-NEWEST_LEVEL = 11
+TRIALS_LEVEL = 12
+"""A member knows the keys, commands and rules of 0.11.0, such as the trial of a pushed version."""
+
+NEWEST_LEVEL = 12
