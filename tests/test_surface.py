@@ -27,7 +27,7 @@ pytestmark = pytest.mark.smoke
 
 FIXTURES = ROOT / "fixtures" / "surface"
 RELEASE = FIXTURES / RELEASES[-1]
-DIGEST = "c5b9f4817649428937554bae5c9365e9f1c606115252a0e845381e62afe6923e"
+DIGEST = "e9fa38c17ef434758b64f01256f5fa0888730ebb493752e4fbe793fd2795bcb3"
 """The SHA-256 of that release's files."""
 PROMISED = set((RELEASE / "surface.txt").read_text().splitlines())
 

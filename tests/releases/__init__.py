@@ -13,6 +13,7 @@ RELEASES = (
     "03be83a",
     "1c2f50d",
     "d02d434",
+    "c0ae07d",
 )
 """The released commits, oldest first."""
 

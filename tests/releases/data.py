@@ -11,6 +11,7 @@ import msgspec
 
 from nefia.base.errors import NefiaError
 from nefia.node.replication.applier import Applier
+from nefia.raft.configuration import Configuration, Member
 from nefia.state import codec
 from nefia.state.machine import Machine
 from nefia.storage.snapshot import backup
@@ -75,9 +76,8 @@ def check_stories(encoded, type_byte):
     for story in msgspec.msgpack.decode(encoded):
         machines = [Machine()]
         for index, (payload, written) in enumerate(story, 1):
-            changes = codec.decode_batch(type_byte + payload[1:]).changes
             for machine in machines:
-                machine.apply(index, changes)
+                _take_step(machine, index, payload, type_byte)
             if written is not None:
                 expected = codec.RECORDS.decode_all(written)
                 resumed = Machine.from_records([("", record) for record in expected])
@@ -87,6 +87,14 @@ def check_stories(encoded, type_byte):
                     compared += 1
                 machines[1:] = [resumed]
     return compared
+
+
+def _take_step(machine, index, payload, type_byte):
+    if isinstance(payload, int):
+        member = Member("node-1", "10.99.0.1:9700", voter=True, features=payload)
+        machine.configure(index, 1, Configuration([member]))
+    else:
+        machine.apply(index, codec.decode_batch(type_byte + payload[1:]).changes)
 
 
 def without_instants(value):

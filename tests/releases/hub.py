@@ -13,6 +13,7 @@ from tests.manual.machines import CLUSTER, ManualMachine, manual_site
 
 DIRECTORIES = ("etc/nefia", "etc/wireguard", "etc/site", "var/lib/nefia")
 PAGE = "/etc/site/page"
+PORTAL = "127.0.0.1:880"
 LISTINGS = (
     "tunnel list",
     "tunnel defaults",
@@ -48,8 +49,10 @@ CHANGES = (
     "tunnel add spare --group staff",
     "person assign Carol spare --keep-key",
     "person unassign spare --drop-group --end-key",
+    "person add Erin",
+    "person rename Erin Erin-Smith",
     "tunnel log keep 30d",
-    "tunnel access apply /etc/nefia/access.yaml",
+    "tunnel access apply /etc/nefia/access.yaml --overwrite",
     "tunnel dns on --upstream 192.0.2.53 --allow staff,contractors --force",
     "tunnel dns name files 10.1.5.9",
     "tunnel dns name payroll",
@@ -108,6 +111,7 @@ def record_hub(release, directory, target):
         said = {
             "invitation": hub.type("nefia tunnel invite phone --group staff").strip(),
             "login": hub.type("nefia portal login ada").strip(),
+            "portal": PORTAL,
             "listings": {command: hub.json(*command.split()) for command in LISTINGS},
             "kernel_keys": kernel_keys(hub),
             "backup_identity": str(identity),
@@ -124,9 +128,10 @@ def record_hub(release, directory, target):
 def _found(hub):
     site = {"name": "site", "kind": "command", "run": ["sleep", "infinity"], "files": ["/etc/site"]}
     site |= {"directory": "/etc/site", "env_file": "/etc/nefia/site.env", "stop_signal": "INT"}
+    site |= {"accept_local_data": ["/var/tmp/site"], "before_start": ["true"], "umask": "027"}
     hub.adopt(f"{CLUSTER}services:\n  - {json.dumps(site)}\n")
     hub.install(PAGE, "", 0o640)
     hub.install("/etc/nefia/site.env", "PORT=8000\n", 0o600)
     hub.type("nefia tunnel init --virtual-ip 192.0.2.10/24")
-    hub.type("nefia portal init https://vpn.example.com --listen 127.0.0.1:8080 --user nobody")
+    hub.type(f"nefia portal init https://vpn.example.com --listen {PORTAL} --user nobody")
     hub.found()

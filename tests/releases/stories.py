@@ -2,7 +2,8 @@
 
 This script runs in the release's environment: `python stories.py SEED... > FILE`. It writes a list
 of stories in msgpack. A story is a list of steps, and a step is the payload of one entry and either
-the encoded records of the state after it, or nil.
+the encoded records of the state after it, or nil. A number in place of the payload stands for the
+configuration entry that puts this feature level in force.
 """
 
 from __future__ import annotations
@@ -26,7 +27,16 @@ HAS_LEVEL_7 = hasattr(commands, "PushPeriod")
 HAS_LEVEL_8 = hasattr(commands, "SetAccess")
 HAS_LEVEL_9 = hasattr(commands, "PutValue")
 HAS_LEVEL_10 = hasattr(commands, "PutValueInSlot")
-if HAS_LEVEL_3:
+HAS_LEVEL_11 = hasattr(commands, "Exchange")
+if HAS_LEVEL_11:
+    from nefia.raft.configuration import Configuration, Member
+    from nefia.state import codec, restore
+
+    def steps(*arguments):
+        *parts, end = restore.steps(*arguments)
+        return [*parts, msgspec.structs.replace(end, keeps_last_rights=True)]
+
+elif HAS_LEVEL_3:
     from nefia.state import codec, restore
 
     steps = partial(restore.steps, level=codec.FEATURES)
@@ -53,6 +63,11 @@ class Story:
         self.machine.apply(len(self.steps) + 1, batch)
         self.steps.append([b"\x01" + msgspec.msgpack.encode(commands.Batch(batch)), None])
 
+    def raise_level(self, level):
+        member = Member("node-1", "10.99.0.1:9700", voter=True, features=level)
+        self.machine.configure(len(self.steps) + 1, 1, Configuration([member]))
+        self.steps.append([level, None])
+
     def mark(self):
         held = self.machine.snapshot_records()
         self.steps[-1][1] = [codec.RECORDS.encode(record) for _, record in held]
@@ -78,6 +93,8 @@ def random_story(seed):
         story.entry(*changes)
         if number % 50 == 0:
             story.mark()
+        if number == 30 and HAS_LEVEL_11:
+            story.raise_level(11)
         if number == 100:
             saved = list(story.machine.snapshot_records())
         if number == 220:
@@ -164,6 +181,9 @@ def random_command(story, random):
     if HAS_LEVEL_10:
         choices += slot_commands(story, random)
         choices += handover_commands(story, random)
+    if HAS_LEVEL_11:
+        choices += exchange_commands(story, random)
+        choices += joint_commands(story, random)
     return pick(choices)
 
 
@@ -445,6 +465,79 @@ def handover_commands(story, random):
         assign(copies_nothing=True, placeholder_key=placeholder),
         assign(copies_nothing=True, drops_group=True, placeholder_key=placeholder),
     ] * 2
+
+
+def exchange_commands(story, random):
+    """Return the commands of level 11 by which a worker reports and claims at once."""
+    pick = random.choice
+    slot = pick(("worker-a", "worker-b"))
+    counters = [each.counter for each in held(story, "slot") if each.name == slot]
+    counter = max(counters, default=1) + pick((0, 1, 1, 1))
+    claim = commands.ClaimInSlot(
+        "worker",
+        pick(("", *QUEUES)),
+        pick(HOSTS),
+        pick((1000, HOUR_MS)),
+        pick((1, 3)),
+        delivery=pick("ab"),
+        oldest=pick((False, True)),
+        slot=slot,
+        counter=counter,
+    )
+    leased, _ = story.machine.list_tasks(state="leased")
+    reports = tuple(
+        pick(
+            (
+                commands.AckTask(task.id, task.token, b'"done"'),
+                commands.FailTask(task.id, task.token, "failed", None),
+                commands.ReturnTask(task.id, task.token),
+            )
+        )
+        for task in leased[:3]
+    )
+    return [claim, commands.Exchange("", reports, pick((claim, claim, None)))] * 6
+
+
+def joint_commands(story, random):
+    """Return the hub's commands of level 11, most of which make several changes in one entry."""
+    pick = random.choice
+    guest = records.Identity.local(pick(("ada", "bob")))
+    employee = records.Identity("https://id.example.com", pick("ab"))
+    keys = [each.public_key for each in held(story, "tunnel_peer") if not each.is_removed]
+    new_key = b64encode(random.randbytes(32)).decode()
+    key = pick(keys or [new_key])
+    event = commands.RecordEvent("elected", "node-1", 1, "", "", story.now)
+
+    decide = partial(commands.ChangePerson, guest, guest.subject)
+    assignment = commands.AssignDevice(
+        "hub",
+        key,
+        pick((guest, employee, None)),
+        copies_nothing=True,
+        placeholder_key=new_key,
+        only_leavers_key=True,
+        drops_owner=pick((False, True)),
+    )
+    renaming = decide(new_name=pick(("Ada L.", "Bob M.")))
+    addition = commands.AddTunnelPeerV4(
+        "hub", f"device-{random.randrange(99)}", new_key, networks=("10.8.0.0/24",), owner="Zoë"
+    )
+    stored = [*held(story, "tunnel_access"), *held(story, "unused_names")]
+    present = stored[0].policy if stored else records.AccessPolicy()
+    policy = records.AccessPolicy(
+        default="none", rules=(records.AccessRule("staff", pick(("hub", "10.1.0.20/32"))),)
+    )
+    saving = commands.SetAccess(
+        "hub", policy, present.digest, source=pick(("file", "edit")), closes=pick((False, True))
+    )
+    return [
+        assignment,
+        renaming,
+        decide(removes_devices=True, deletes=True),
+        *[commands.ChangeTogether("asked", (renaming, assignment), (event,), b"{}")] * 3,
+        *[commands.ChangeWithHistory((addition, saving), (event,))] * 3,
+        commands.RecordClaimMapping(records.ClaimMapping(pick(((), ("hub",))))),
+    ]
 
 
 def bulk_story():

@@ -28,6 +28,7 @@ CHECKSUMS = {
     "03be83a": "b8d5c9a0805bd3d15136a76761aa6b41f457c5a59519a93da77113f3035ea444",
     "1c2f50d": "73a1d1d40b252c25e527481a84bb355e415fec4fca4f89862d726f2f7b1dcaeb",
     "d02d434": "59c0a6f2b041bdbcbfdbf4407631dab5483c204a320ffedcca0bef772cc1d9ee",
+    "c0ae07d": "32c897a24ad286ba05c7cb5d5847693d7f2e5cdec88b5a4f9581b2a28aefad37",
 }
 
 each_release = pytest.mark.parametrize("release", RELEASES)

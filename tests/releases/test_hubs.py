@@ -55,9 +55,10 @@ def check(hub, said, listings):
     assert (hub.path(PAGE).read_text(), hub.path(PAGE).stat().st_mode & 0o777) == ("second", 0o640)
 
 
-def page_of(hub, link):
-    url = urlsplit(link)
-    return hub.type(f"curl -sS -H 'Host: {url.netloc}' http://127.0.0.1:8080{url.path}")
+def page_of(hub, said, link):
+    url = urlsplit(said[link])
+    portal = said.get("portal", "127.0.0.1:8080")
+    return hub.type(f"curl -sS -H 'Host: {url.netloc}' http://{portal}{url.path}")
 
 
 def test_peers_rules_links_and_pushed_versions_stay(site, release, said):
@@ -67,8 +68,8 @@ def test_peers_rules_links_and_pushed_versions_stay(site, release, said):
     hub.start()
     site.serving()
     check(hub, said, said["listings"])
-    assert "<form" in page_of(hub, said["invitation"])
-    assert "<form" in page_of(hub, said["login"])
+    assert "<form" in page_of(hub, said, "invitation")
+    assert "<form" in page_of(hub, said, "login")
     hub.type("nefia config rollback --yes")
     assert hub.path(PAGE).read_text() == "first"
 
@@ -83,4 +84,4 @@ def test_the_backup_restores_all_but_the_links(site, release, said):
     hub.start()
     site.serving()
     check(hub, said, [command for command in said["listings"] if command in IN_A_BACKUP])
-    assert "<form" not in page_of(hub, said["invitation"])
+    assert "<form" not in page_of(hub, said, "invitation")

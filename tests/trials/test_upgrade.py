@@ -41,7 +41,7 @@ FIRST = RELEASES[0]
 TODAY = None
 PREVIOUS = RELEASES[-1]
 """The only release whose nodes can run together with today's."""
-PREVIOUS_GUARD_VERSION = 11
+PREVIOUS_GUARD_VERSION = 13
 SERVICES = [{"name": "app", "kind": "command", "run": ["sleep", "3600"]}]
 SHORT_LOG = {"trailing_logs": 10}
 """A node that was away needs a snapshot once the leader has taken one."""
