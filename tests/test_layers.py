@@ -168,6 +168,7 @@ HOMES = {
     "nefia.migrations.former_hooks": "nefia.config",
     "nefia.migrations.log_format3": "nefia.storage",
     "nefia.migrations.sentences": "nefia.api",
+    "nefia.migrations.vpn_restores": "nefia.state",
 }
 """A migration is part of its caller."""
 

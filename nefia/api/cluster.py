@@ -320,22 +320,36 @@ class SnapshotRestore(Change[Restored]):
     step: str
     """An encoded command, in base64."""
     old_rights: bool = False
-    """Accept the last step even if it changes a person or a peer's group, extends a peer's expiry,
-    or replaces a tunnel's access rules."""
+    """It is refused: a restore leaves the VPN's rights as they are."""
+
+    def check(self) -> Self:
+        if self.old_rights:
+            raise no_old_rights('"old_rights"')
+        return self
 
 
-class RightsPage(ReadResult):
+def no_old_rights(option: str) -> InvalidArgument:
+    return InvalidArgument(
+        f"{option} is gone: a restore changes nothing of the VPN",
+        hint="to get a snapshot's access rules back, run nefia snapshot inspect FILE --policy > "
+        "old.yaml, and then nefia tunnel access apply old.yaml --overwrite",
+    )
+
+
+class RecordsPage(ReadResult):
     records: list[str]
     """Encoded records, in base64."""
     cursor: str | None
     """The position at which the next page begins. Null on the last page."""
+    has_peers: bool = False
+    """The cluster has a record of a VPN peer, if only of a removed one."""
 
 
-class SnapshotRights(Read[RightsPage]):
-    """Return a page of the access rules, groups and expiries that `nefia snapshot restore`
-    keeps."""
+class SnapshotRecords(Read[RecordsPage]):
+    """Return a page of the key-value store's records, for the preview of `nefia snapshot
+    restore`."""
 
-    action = "snapshot_rights"
+    action = "snapshot_records"
     cursor: Annotated[str, Meta(max_length=16)] = "0"
     """The `cursor` of the page before."""
 
@@ -343,13 +357,6 @@ class SnapshotRights(Read[RightsPage]):
         if not self.cursor.isdecimal():
             raise InvalidArgument('"cursor" does not come from an earlier page.')
         return self
-
-
-class SnapshotRecords(SnapshotRights):
-    """Return a page of the records that `nefia snapshot restore` may replace, for its preview.
-    Sessions and tasks are left out."""
-
-    action = "snapshot_records"
 
 
 class Applied(Struct):

@@ -21,7 +21,7 @@ from nefia.api.remarks import Coded
 from nefia.api.remarks.causes import AnyCause, Requested
 from nefia.api.remarks.node import LowDisk, MemberKnowsOfLoss, MemberNotFenced, StateNearlyFull
 from nefia.api.remarks.worded import Seconds, Size, Worded
-from nefia.api.setting_words import setting_in_words
+from nefia.api.setting_words import setting_in_words, setting_text
 from nefia.base.feature_levels import (
     CODED_LEVEL,
     SAFE_DEFAULTS_LEVEL,
@@ -498,9 +498,9 @@ class FlowsLost(Happening, tag="flows_lost"):
 
 
 def new_settings(before: object, after: object, *names: str) -> tuple[str, ...]:
-    """Return `NAME: VALUE` for each of these attributes that has changed."""
-    changed = {n: getattr(after, n) for n in names if getattr(before, n) != getattr(after, n)}
-    return tuple(f"{name}: {'none' if it is None else it}" for name, it in changed.items())
+    """Return `NAME: VALUE (was OLD)` for each of these attributes that has changed."""
+    pairs = {name: (getattr(before, name), getattr(after, name)) for name in names}
+    return tuple(setting_text(name, old, new) for name, (old, new) in pairs.items() if old != new)
 
 
 class PeerChanged(Happening, tag="peer_changed", omit_defaults=True):
@@ -512,7 +512,7 @@ class PeerChanged(Happening, tag="peer_changed", omit_defaults=True):
     networks: Public[tuple[str, ...]]
     """The peer's addresses and the networks behind it."""
     settings: tuple[str, ...] = ()
-    """The new value of each of `owner`, `group` and `expires_at` that has changed."""
+    """The new and former value of each of `owner`, `group` and `expires_at` that has changed."""
 
 
 class PeerRenamed(Happening, tag="peer_renamed"):
@@ -538,10 +538,16 @@ class PeerRotated(Happening, tag="peer_rotated"):
     peer: Public[str]
 
 
-class TunnelDefaultsChanged(Happening, tag="tunnel_defaults_changed"):
+class TunnelDefaultsChanged(Happening, tag="tunnel_defaults_changed", omit_defaults=True):
     group = "tunnel"
-    says = "the defaults of {service} are changed"
     service: Public[str]
+    settings: tuple[str, ...] = ()
+    """The new and the former value of each default that has changed."""
+
+    def __str__(self) -> str:
+        said = f"the defaults of {self.service} are changed"
+        changes = "; ".join(map(setting_in_words, self.settings))
+        return f"{said}: {changes}" if changes else said
 
 
 class TunnelDnsChanged(Happening, tag="tunnel_dns_changed", omit_defaults=True):
@@ -550,7 +556,8 @@ class TunnelDnsChanged(Happening, tag="tunnel_dns_changed", omit_defaults=True):
     change: Public[str]
     """`switched on`, `changed` or `switched off`."""
     settings: tuple[str, ...] = ()
-    """The new and the former value of each setting that has changed, or of the first few."""
+    """The new and the former value of each setting that has changed. If they do not fit into
+    one event, further events follow."""
 
     def __str__(self) -> str:
         said = f"the DNS of {self.service} is {self.change}"
@@ -559,7 +566,7 @@ class TunnelDnsChanged(Happening, tag="tunnel_dns_changed", omit_defaults=True):
 
 
 class ValueBeforeRestore(Happening, tag="value_before_restore"):
-    """A setting of a tunnel or a peer that `nefia snapshot restore` is about to replace."""
+    """A setting of a tunnel or a peer that a restore has replaced, up to version 0.10."""
 
     group = "tunnel"
     says = "before a restore, {subject} had {values}"
@@ -632,7 +639,8 @@ class PersonChanged(Happening, tag="person_changed"):
     """The person's id."""
     change: Public[PersonVerb]
     settings: tuple[str, ...] = ()
-    """The new value of each of `group`, `expires_at` and `device_limit` that has changed."""
+    """The new and the former value of each of `group`, `expires_at` and `device_limit` that has
+    changed."""
 
 
 class PersonRenamed(Happening, tag="person_renamed"):

@@ -32,6 +32,11 @@ _WHEN_UNSET = {
 }
 
 
+def setting_text(name: str, old: object, new: object) -> str:
+    """Return a changed setting as the history stores it. None means that it is not set."""
+    return f"{name}: {UNSET if new is None else new} (was {UNSET if old is None else old})"
+
+
 def setting_in_words(setting: str) -> str:
     """A setting that this version does not know stays as it is."""
     found = _SETTING.fullmatch(setting)

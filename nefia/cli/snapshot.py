@@ -1,16 +1,11 @@
-"""`nefia snapshot`: back up, inspect and restore the replicated state.
-
-A restore must not give back VPN access that was taken away after the snapshot. So by default it
-keeps the cluster's present *rights*: the people, the access rules, and each peer's group and
-expiry.
-"""
+"""`nefia snapshot`: back up, inspect and restore the replicated state."""
 
 from __future__ import annotations
 
 import os
+import sys
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -21,9 +16,10 @@ from nefia.api.cluster import (
     GetHistory,
     GetMembers,
     GetStatus,
+    SnapshotRecords,
     SnapshotRestore,
-    SnapshotRights,
     TakeSnapshot,
+    no_old_rights,
 )
 from nefia.api.members import SnapshotTaken
 from nefia.base.errors import (
@@ -39,7 +35,7 @@ from nefia.base.errors import (
     OutcomeUnknown,
     RecoveryRefused,
 )
-from nefia.base.text import format_duration, parse_address
+from nefia.base.text import format_duration, listed
 from nefia.cli.confirmation import confirm
 from nefia.cli.framework import (
     LEADER_WAIT_SECONDS,
@@ -50,13 +46,23 @@ from nefia.cli.framework import (
     with_retries,
 )
 from nefia.cli.options import forward_option, timeout_option, yes_option
-from nefia.cli.output import joined, label_of, line, note, show, show_data, show_fields, show_table
-from nefia.cli.paging import all_pages, all_peers
+from nefia.cli.output import (
+    joined,
+    label_of,
+    line,
+    note,
+    show,
+    show_data,
+    show_fields,
+    show_table,
+    write_data,
+)
+from nefia.cli.paging import all_pages
 
 if TYPE_CHECKING:
     from nefia.admin.client import Answer
     from nefia.api.status import Status
-    from nefia.state.tunnels.rights import Rights
+    from nefia.state.commands.cluster import VpnInRestore
     from nefia.storage.snapshot.backup import Summary
     from nefia.storage.snapshot.format import SnapshotInfo
 
@@ -70,15 +76,7 @@ RETRY_SECONDS = 0.5
 POLL_SECONDS = 0.02
 MAX_NAMES = 200
 MINUTES_PER_DAY = 24 * 60
-PRESENT_RIGHTS = (
-    "The present people, access rules and groups would stay, and each peer would get the earlier "
-    "of its two expiries. Peers that were enabled since would stay enabled. --old-rights brings "
-    "back the snapshot's rights instead."
-)
-OLD_RIGHTS = (
-    "The people, access rules, groups and expiries would return to those of the snapshot. That can "
-    "give back access that was taken away since."
-)
+VPN_STAYS = "The VPN's devices, people, rules and DNS stay as they are."
 
 _FILE = click.argument("file", type=click.Path(path_type=Path))
 
@@ -180,11 +178,21 @@ def _leaders_last_index(setup: Setup) -> int:
 
 @snapshot.command()
 @_FILE
-def inspect(file: Path) -> None:
+@click.option(
+    "--policy", is_flag=True, help="Print a tunnel's access policy, for nefia tunnel access apply."
+)
+@click.option("--service", metavar="NAME", help="The tunnel for --policy, if there are several.")
+def inspect(file: Path, policy: bool, service: str | None) -> None:
     """Verify the backup in FILE, and show what it holds."""
     from nefia.storage.snapshot.backup import summarize
 
-    shown = described(summarize(file))
+    if service and not policy:
+        raise InvalidArgument("--service needs --policy")
+    summary = summarize(file)
+    if policy:
+        _print_policy(summary, service)
+        return
+    shown = described(summary)
     if show_data(shown):
         return
     kinds = shown.pop("kinds")
@@ -193,147 +201,139 @@ def inspect(file: Path) -> None:
     show_table(["KIND", "COUNT", "BYTES"], rows)
 
 
+def _print_policy(summary: Summary, service: str | None) -> None:
+    from nefia.cli.formats import to_yaml
+    from nefia.cli.hub.tunnel.policy_file import document
+    from nefia.hub.access.edits import shown
+    from nefia.state.records import AccessPolicy
+
+    policies = {each.service: AccessPolicy() for each in summary.peers}
+    for each in summary.policies:
+        if each.service not in policies or not policies[each.service].is_restricted:
+            policies[each.service] = each.policy
+    tunnels = sorted(policies)
+    if not tunnels:
+        raise NotFound("the snapshot has neither access rules nor peers of any tunnel")
+    if service is None and len(tunnels) > 1:
+        hint = f"choose one with --service: {listed(tunnels)}"
+        raise InvalidArgument("the snapshot has several tunnels", hint=hint)
+    if service is not None and service not in policies:
+        raise NotFound(f"the snapshot has no tunnel {service}", hint=f"it has {listed(tunnels)}")
+    values = document(shown(policies[service or tunnels[0]]))
+    if not show_data(values):
+        write_data(to_yaml(values, sys.stdout.encoding))
+
+
 @snapshot.command()
 @_FILE
 @click.option("--dry-run", is_flag=True, help="Only check FILE and show what would be done.")
 @click.option("--force", is_flag=True, help="Restore even a snapshot of another cluster.")
 @click.option(
-    "--old-rights",
-    is_flag=True,
-    help="Also bring back the access rules, groups and expiries in FILE.",
+    "--without-vpn", is_flag=True, help="Take nothing of the VPN from another cluster's snapshot."
 )
+@click.option("--old-rights", is_flag=True, hidden=True)
 @yes_option
 @forward_option
 @timeout_option
 @pass_setup
 def restore(
-    setup: Setup, file: Path, dry_run: bool, force: bool, old_rights: bool, yes: bool
+    setup: Setup,
+    file: Path,
+    dry_run: bool,
+    force: bool,
+    without_vpn: bool,
+    old_rights: bool,
+    yes: bool,
 ) -> None:
-    """Replace all sessions, tasks, kv keys and tunnel peers with those in FILE.
+    """Replace all sessions, tasks and kv keys with those in FILE.
 
-    The present people, access rules and groups stay, and a peer gets the earlier of two expiries.
-    It shows the date of FILE, the rights and settings that differ and the tunnel peers that would
-    be dropped, and asks. Without a terminal it needs --yes.
+    The VPN's devices, people, rules and DNS stay as they are. Only a cluster that has never had a
+    device takes the VPN from another cluster's snapshot. It shows the date of FILE and the keys
+    that differ, and asks. Without a terminal it needs --yes.
 
     The data goes through the Raft log in batches, and takes effect on all nodes at once with the
     last batch. Members and history are kept, and request ids are forgotten. A new epoch begins, so
-    every later term, task token and version of a key is larger than any earlier one. Tunnel peers
-    that were removed stay removed. The services restart, which interrupts running jobs, and the VPN
-    for a moment.
+    every later term, task token and version of a key is larger than any earlier one. The services
+    restart, which interrupts running jobs, and the VPN for a moment.
     """
     from nefia.cli.snapshot_changes import changes
-    from nefia.state.restore import encode_step, steps
+    from nefia.state.restore import encode_step, require_level, steps
     from nefia.storage.snapshot.backup import opened, summarize
 
+    if old_rights:
+        raise no_old_rights("--old-rights")
     summary = summarize(file)
     info = summary.info
     status = setup.call(GetStatus())
     _check_cluster(info, status, force)
     _check_application(info)
+    require_level(status.feature_level)
+    consistency = "local" if dry_run else "linearizable"  # A dry run needs no leader.
+    read = partial(all_pages, setup, SnapshotRecords(), consistency=consistency)
+    present = with_retries(read).result
+    vpn = "keep" if without_vpn else _fate_of_vpn(summary, status, has_peers=present.has_peers)
     counts = {each.kind: each.count for each in info.kinds}
     what = f"{counts.get('session', 0)} sessions and {counts.get('task', 0)} tasks of {info.id}"
     if keys := counts.get("key_value"):
         what = f"{keys} kv keys, {what}"
-    if peers := counts.get("tunnel_peer"):
-        what = f"{peers} tunnel peers, {what}"
     tell = line if dry_run else note
-    tell(f"{file} has the state of {dated(summary)}. All later changes would be lost.")
-    present = _present_rights(setup, dry_run=dry_run)
-    kept = [] if old_rights else present
-    for sentence in _dropped_peers(setup, summary, status, kept):
-        tell(sentence)
-    for sentence in _about_rights(setup, summary, present, dry_run=dry_run, old_rights=old_rights):
-        tell(sentence)
-    others = changes(setup, file, kept, info.described.cluster_ms, dry_run=dry_run)
-    if others:
-        tell("Besides the peers and the rights:")
-        for sentence in others:
-            tell(f"  {sentence}")
+    tell(
+        f"{file} has the state of {dated(summary)}. All later changes of sessions, tasks and kv "
+        "keys would be lost."
+    )
+    differences = changes(file, present)
+    for sentence in differences:
+        tell(f"  {sentence}")
+    tell(_about_fill(summary) if vpn == "fill" else VPN_STAYS)
     tell("The services would restart, which interrupts the VPN for a moment.")
     if status.services:
         tell("Any running jobs would be interrupted, also those of a service with finishes_jobs.")
-    result = {"changed": not dry_run, "snapshot": described(summary), "differences": others}
+    result = {"changed": not dry_run, "snapshot": described(summary), "differences": differences}
+    replaced = "all sessions, tasks and kv keys"
     if dry_run:
-        replaced = "all sessions, tasks, kv keys and tunnel peers"
         show(result, f"{file} is valid. {what} would replace {replaced}; nothing was changed.")
         return
-    question = "Replace all sessions, tasks, kv keys and tunnel peers?"
-    confirm(question, yes=yes, refusal=RecoveryRefused)
+    confirm(f"Replace {replaced}?", yes=yes, refusal=RecoveryRefused)
     restore_id = os.urandom(RESTORE_ID_BYTES).hex()
     with opened(file, check=False) as (_, records):  # `steps` checks them.
-        made = steps(restore_id, records, info.place.term, kept)
-        for number, step in enumerate(made):
-            send = partial(setup.call, SnapshotRestore(encode_step(step), old_rights))
+        for number, step in enumerate(steps(restore_id, records, info.place.term, vpn)):
+            send = partial(setup.call, SnapshotRestore(encode_step(step)))
             with_retries(partial(send, request_id=f"restore-{restore_id}-{number}"))
     problem = _await_epoch(setup, status.term)
-    show(result, f"Restored {what}.")
+    show(result, f"Restored {what}, and its VPN." if vpn == "fill" else f"Restored {what}.")
     if problem:
         note(f"warning: the services may not have restarted yet: {problem}. See nefia status.")
 
 
-def _present_rights(setup: Setup, *, dry_run: bool) -> list[Rights]:
-    from nefia.state.tunnels.rights import decode_rights
+def _fate_of_vpn(summary: Summary, status: Status, *, has_peers: bool) -> VpnInRestore:
+    """Decide whether this cluster takes the snapshot's VPN. Raises Conflict.
 
-    consistency = "local" if dry_run else "linearizable"  # A dry run needs no leader.
-    pages = with_retries(partial(all_pages, setup, SnapshotRights(), consistency=consistency))
-    return decode_rights(pages.result.records)
-
-
-def _about_rights(
-    setup: Setup, summary: Summary, present: list[Rights], *, dry_run: bool, old_rights: bool
-) -> Iterator[str]:
-    """Yield the preview's lines about the rights."""
-    from nefia.cli.snapshot_rights import differences, openings
-
-    saved = (*summary.peers, *summary.rights, *summary.disabled)
-    saved_ms = summary.info.described.cluster_ms
-    ports = _member_ports(summary.info)
-    cases = [*differences(saved, present, saved_ms, old_rights=old_rights, member_ports=ports)]
-    if not saved and not cases:
-        return
-    yield OLD_RIGHTS if old_rights else PRESENT_RIGHTS
-    yield from (f"  {each}" for each in cases)
-    if old_rights and present:
-        yield from (f"warning: {it}" for it in openings(setup, saved, present, dry_run=dry_run))
-    yield "All invitations and sign-ins would end."
+    The cluster's id comes first. A hub whose peers are all in its file has no record of a peer, and
+    must not get its old rules back.
+    """
+    if summary.info.described.cluster_id == status.cluster_id or not summary.peers:
+        return "keep"
+    if has_peers:
+        raise Conflict(
+            "the snapshot has the VPN of another cluster, and this cluster has peers of its own",
+            changed=False,
+            hint="to restore only sessions, tasks and keys, add --without-vpn. To bring the other "
+            "cluster's VPN back, run nefia restore with its backup on a new machine",
+        )
+    return "fill"
 
 
-def _member_ports(info: SnapshotInfo) -> set[int]:
-    ports = set()
-    for member in info.place.configuration.members:
-        with suppress(ValueError):  # A node without a cluster has no address.
-            _, port = parse_address(member.address)
-            ports.add(port)
-    return ports
-
-
-def _dropped_peers(
-    setup: Setup, summary: Summary, status: Status, rights: Sequence[Rights]
-) -> Iterator[str]:
-    """Yield a sentence for each tunnel with peers that are not active after the restore."""
-    from attrs import evolve
-
-    from nefia.state.records import TunnelPeer
-    from nefia.state.tunnels.rights import with_rights
-
-    merged = with_rights(summary.peers, rights, summary.info.described.cluster_ms)
-    after = evolve(summary, peers=tuple(each for each in merged if isinstance(each, TunnelPeer)))
-    kept = {(p.service, p.public_key) for p in after.active_peers(time.time_ns() // 1_000_000)}
-    for name in (each.name for each in status.services):
-        try:
-            dropped = [
-                peer.name
-                for peer in all_peers(setup, name, consistency="local").result.peers
-                if peer.source == "cluster"
-                and peer.state != "expired"
-                and (name, peer.public_key) not in kept
-            ]
-        except (InvalidArgument, NotFound):  # The service is no tunnel.
-            continue
-        except NefiaError as error:  # A broken tunnel must not prevent a restore.
-            yield f"The peers of {name} cannot be compared: {error.message}."
-        else:
-            yield f"Peers of {name} that would be dropped: {named(dropped)}."
+def _about_fill(summary: Summary) -> str:
+    """Count what a cluster that has never had a peer would get."""
+    counts = {each.kind: each.count for each in summary.info.kinds}
+    devices = [each for each in summary.peers if not (each.is_removed or each.is_undone)]
+    return (
+        f"This cluster has never had a device, so it would take the snapshot's VPN: {len(devices)} "
+        f"devices, {counts.get('person', 0)} people, the access rules of "
+        f"{counts.get('tunnel_access', 0)} tunnels and the DNS of {counts.get('tunnel_dns', 0)}. "
+        "The people, rules and settings that it has already would stay. Devices that were removed "
+        "after the snapshot would work again."
+    )
 
 
 def dated(summary: Summary) -> str:

@@ -22,6 +22,7 @@ from itertools import chain, islice
 from typing import Any
 
 from nefia.base.errors import InvalidArgument, OtherMachine
+from nefia.migrations import vpn_restores
 from nefia.migrations.entries_format3 import Format3Change
 from nefia.raft.configuration import RECOVERED, REMOVED, Configuration
 from nefia.raft.timing import MAX_EPOCHS_AHEAD, epoch_of, first_of_epoch
@@ -83,6 +84,7 @@ from nefia.state.tunnels.moves import move_person
 from nefia.state.tunnels.passkeys import Passkeys
 from nefia.state.tunnels.peers import Tunnels, find_conflict
 from nefia.state.tunnels.people import People
+from nefia.state.tunnels.restores import filled, postponed
 from nefia.state.tunnels.secrets import reseal, store_secret
 from nefia.state.tunnels.together import take_all
 from nefia.state.tunnels.visitors import Visitors
@@ -530,11 +532,11 @@ class Machine:
         self._pending_restore = None
         if conflict := find_conflict(new.peers.values(), new.begin.time_ms):
             return Refusal("invalid_argument", f"{conflict} The restore has ended.")
-        self.time_ms = max(self.time_ms, new.begin.time_ms)
-        former = self.tunnels
-        self.tunnels = former.replaced_by(new.tunnel_records(), new.level, self.time_ms)
-        if command.keeps_last_rights:
-            self.tunnels.keep_last_rights(former)
+        if command.vpn == "fill" and self.tunnels.table.records:
+            return Refusal("conflict", "This cluster has VPN peers by now. The restore has ended.")
+        now = max(self.time_ms, new.begin.time_ms)
+        self.tunnels = self._tunnels_after(command, new, now)
+        self.time_ms = now
         new.queue.index.finish_insert()
         new.queue.last_task = max(new.queue.last_task, old.last_task)
         new.queue.last_token = max(new.queue.last_token, old.last_token, command.first)
@@ -551,6 +553,16 @@ class Machine:
         self.budget.rebase_reserves()
         self.replaced += 1
         return TimeOutcome()
+
+    def _tunnels_after(self, end: commands.EndRestore, new: PendingRestore, now: int) -> Tunnels:
+        """Return the VPN as a restore leaves it, which raises the cluster time to `now`."""
+        if end.vpn is None:
+            replaced = vpn_restores.replaced_by(self.tunnels, new.tunnel_records(), new.level, now)
+            if end.keeps_last_rights:
+                vpn_restores.keep_last_rights(replaced, self.tunnels)
+            return replaced
+        kept = postponed(self.tunnels, now - self.time_ms)
+        return filled(kept, new.tunnel_records()) if end.vpn == "fill" else kept
 
     def _record_event(self, command: commands.RecordEvent, now: int) -> Outcome:
         return self._history.record(self.applied_index, now, command)

@@ -11,12 +11,13 @@ from __future__ import annotations
 
 from base64 import b64decode, b64encode
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from typing import TypeAlias
 
 import msgspec
 
-from nefia.base.errors import InvalidArgument
+from nefia.base.errors import InvalidArgument, NewerFormat
+from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.state.commands import (
     BeginRestore,
     EndRestore,
@@ -26,6 +27,7 @@ from nefia.state.commands import (
     RestoreTunnelPeersV3,
     RestoreTunnelPeersV4,
 )
+from nefia.state.commands.cluster import VpnInRestore
 from nefia.state.consistency import Consistency, check_unique, checked
 from nefia.state.kv import KvStore
 from nefia.state.levels import packer, trimmed
@@ -49,7 +51,6 @@ from nefia.state.records import (
     TunnelRecord,
 )
 from nefia.state.sessions import Sessions
-from nefia.state.tunnels.rights import Rights, with_rights
 from nefia.state.tunnels.validation import (
     MAX_ALL_KEYS,
     MAX_CLIENT_TEXTS,
@@ -80,6 +81,16 @@ IDLE_TIMEOUT_MS = 10 * 60_000
 """An incomplete restore is dropped after this long without a step."""
 
 
+def require_level(feature_level: int) -> None:
+    """Raise NewerFormat while a member knows only the restore that replaces the VPN."""
+    if feature_level < TRIALS_LEVEL:
+        raise NewerFormat(
+            "a member runs nefia 0.10 or older, so the upgrade has to finish before a restore",
+            changed=False,
+            hint="upgrade all members; nefia cluster members -o json has their levels",
+        )
+
+
 def encode_step(step: Step) -> str:
     return b64encode(_pack(trimmed(step))).decode()
 
@@ -94,16 +105,13 @@ def decode_step(text: str) -> Step:
 
 
 def steps(
-    restore_id: str,
-    records: Iterable[tuple[str, Record]],
-    term: int,
-    rights: Sequence[Rights] = (),
+    restore_id: str, records: Iterable[tuple[str, Record]], term: int, vpn: VpnInRestore = "keep"
 ) -> Iterator[Step]:
-    """Yield the steps that restore the sessions, tasks, keys and peers of a snapshot of `term`.
+    """Yield the steps that restore the sessions, tasks and keys of a snapshot of `term`.
 
     Its history is left out, because it belongs to another time or cluster. So are its request ids,
-    whose changes may not have happened here. `rights` are the cluster's present access rights that
-    the restore keeps (`tunnels.rights`). Raises DataDamaged.
+    whose changes may not have happened here, and its VPN, unless that is to fill this cluster's.
+    Raises DataDamaged.
     """
     source = checked(records)
     _, counters = next(source)
@@ -123,14 +131,13 @@ def steps(
         packed = packer(Session)(tuple(sessions)), packer(Task)(tuple(tasks))
         yield RestorePart(restore_id, number, *packed, tuple(periods))
         number += 1
-    merged = with_rights(saved, rights, counters.time_ms)
-    peers = [each for each in merged if isinstance(each, TunnelPeer)]
-    disabled = [each for each in merged if isinstance(each, DisabledKey)]
+    of_vpn = saved if vpn == "fill" else []
+    peers = [each for each in of_vpn if isinstance(each, TunnelPeer)]
+    disabled = [each for each in of_vpn if isinstance(each, DisabledKey)]
     settings = [
-        each for each in merged if isinstance(each, PeerProfile | TunnelDefaults | TunnelAccess)
+        each for each in of_vpn if isinstance(each, PeerProfile | TunnelDefaults | TunnelAccess)
     ]
-    # Even an empty part has an effect: it says by which level's rules the restore ends.
-    for first in range(0, max(len(peers), len(disabled), 1), MAX_PART_PEERS):
+    for first in range(0, max(len(peers), len(disabled)), MAX_PART_PEERS):
         some = slice(first, first + MAX_PART_PEERS)
         yield RestoreTunnelPeersV3(restore_id, number, tuple(peers[some]), tuple(disabled[some]))
         number += 1
@@ -140,16 +147,15 @@ def steps(
         access = tuple([each for each in part if isinstance(each, TunnelAccess)])
         yield RestoreTunnelPeersV4(restore_id, number, (), (), profiles, defaults, access)
         number += 1
-    others: list[Record] = [*merged, *own]
+    others: list[Record] = [*of_vpn, *own]
     for kind in filter(RestoreRecords.carries, KINDS.values()):
-        for part in filter(None, _by_size(each for each in others if type(each) is kind)):
+        for part in _by_size(each for each in others if type(each) is kind):
             yield RestoreRecords(restore_id, number, kind.stored.kind, _pack(trimmed(tuple(part))))
             number += 1
-    yield EndRestore(restore_id, number, max(term, counters.last_token))
+    yield EndRestore(restore_id, number, max(term, counters.last_token), vpn=vpn)
 
 
 def _by_size(records: Iterable[Record]) -> Iterator[list[Record]]:
-    """Split the records into at least one part."""
     part: list[Record] = []
     size_bytes = 0
     for record in records:
@@ -159,7 +165,8 @@ def _by_size(records: Iterable[Record]) -> Iterator[list[Record]]:
             size_bytes = 0
         part.append(record)
         size_bytes += len(_pack(record))
-    yield part
+    if part:
+        yield part
 
 
 def _parts(
@@ -224,7 +231,7 @@ class PendingRestore:
         self._others: list[TunnelRecord] = []
         self._keys: defaultdict[str, set[object]] = defaultdict(set)
         self.level = 2
-        """The feature level by whose limits the tunnels are restored."""
+        """The feature level by whose limits an older entry replaces the tunnels."""
         self._peers_networks = self._client_texts = 0
         self._consistency = Consistency(begin.time_ms, begin.last_task, begin.last_token)
 

@@ -74,7 +74,6 @@ RIGHT_BY_ACTION = {
     "tunnel_access_apply": {"policy": '{"default":"none","names":{"a":["::1"]}}'},
     "tunnel_dns_name": {"name": '"a"'},
     "tunnel_access_name": {"name": '"a"', "networks": '["::1"]'},
-    "tunnel_access_openings": {"policy": '{"default": "none"}'},
     "tunnel_access_who": {"to": '"hub"'},
     "tunnel_log_keep": {"retention": '"24h"'},
 }

@@ -10,34 +10,32 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from attrs import evolve
 from msgspec.structs import replace
 
 from nefia.admin.protocol import AdminRequest
 from nefia.base.errors import (
     ChangeInProgress,
-    InvalidArgument,
     NefiaError,
     NoLeader,
     OutcomeUnknown,
-    ServiceFailed,
     ShuttingDown,
 )
+from nefia.base.feature_levels import NEWEST_LEVEL
+from nefia.cli.hub.tunnel.policy_file import PolicyFile
+from nefia.hub.access import edits
 from nefia.state.codec import RECORDS
 from nefia.state.commands import Change, EndRestore
 from nefia.state.machine import Machine
 from nefia.state.records import (
     AccessRule,
-    DisabledKey,
-    NamedAddresses,
-    PeerProfile,
+    KeyValue,
     Task,
     TunnelAccess,
-    TunnelDns,
     TunnelPeer,
 )
 from nefia.state.restore import decode_step
 from nefia.state.tunnels.peers import Tunnels
-from nefia.state.tunnels.rights import EnabledKey, PeerRights, TunnelRights, encode_rights
 from nefia.storage.snapshot.file_store import SnapshotDirectory
 from nefia.storage.snapshot.format import Encoder, Sealer, SnapshotInfo
 from tests import ROOT
@@ -67,7 +65,9 @@ def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> SnapshotDirect
 
 
 def make(directory: SnapshotDirectory, index: int, *more: Any) -> None:
-    encoder, sealer = Encoder([*state(index, TASKS), *more]), Sealer()
+    (kind, counters), *tasks = state(index, TASKS)
+    encoder = Encoder([(kind, evolve(counters, last_token=1)), *tasks, *more])
+    sealer = Sealer()
     path, file = directory.begin(f"2-{index}")
     while records := encoder.next_chunk():
         file.append(sealer.seal(records))
@@ -188,11 +188,45 @@ def test_a_file_of_a_release_is_dated_by_its_history() -> None:
     assert shown["date"].startswith("2026-09-21T")
 
 
+class TestPolicy:
+    def inspect(self, tmp_path: Path, directory, records: list[Any], *options: str) -> Any:
+        make(directory, INDEX + 1, *Tunnels(records).records())
+        run("snapshot", "save", str(tmp_path / "f"))
+        return run("snapshot", "inspect", str(tmp_path / "f"), "--policy", *options)
+
+    def read(self, tmp_path: Path, printed: Any) -> Any:
+        assert printed.exit_code == 0, printed.stderr
+        (tmp_path / "old.yaml").write_text(printed.stdout)
+        return edits.stored(PolicyFile(tmp_path / "old.yaml").read().policy)
+
+    def test_it_is_a_file_for_apply(self, tmp_path: Path, directory) -> None:
+        printed = self.inspect(tmp_path, directory, [STAFF])
+        assert self.read(tmp_path, printed) == STAFF.policy
+
+    def test_a_tunnel_may_have_had_no_rules(self, tmp_path: Path, directory) -> None:
+        printed = self.inspect(tmp_path, directory, [PEER])
+        assert not self.read(tmp_path, printed).is_restricted
+
+    def test_one_of_several_tunnels_is_chosen(self, tmp_path: Path, directory) -> None:
+        records = [STAFF, replace(CLOSED, service="wg1")]
+        printed = self.inspect(tmp_path, directory, records, "--service", "wg1")
+        assert self.read(tmp_path, printed) == CLOSED.policy
+
+    @pytest.mark.parametrize("options", [(), ("--service", "wg2")])
+    def test_no_tunnel_is_guessed(self, tmp_path: Path, directory, options) -> None:
+        records = [STAFF, replace(CLOSED, service="wg1")]
+        refused = self.inspect(tmp_path, directory, records, *options)
+        assert refused.exit_code != 0
+        assert refused.stdout == ""
+        assert "wg0, wg1" in refused.stderr
+
+
 class Cluster:
     """Handles the steps of a restore as a leader would."""
 
     def __init__(self) -> None:
         self.machine = Machine()
+        self.feature_level = NEWEST_LEVEL
         self.forwarded: set[bool] = set()
         self.later: list[tuple[int, str | None]] = []
         """The successive terms and leaders that it reports once all steps have arrived."""
@@ -208,13 +242,21 @@ class Cluster:
 
     def status(self, _: AdminRequest) -> dict[str, Any]:
         term, leader_id = self.later.pop(0) if self.later else (2, "n1")
-        return {"term": term, "leader_id": leader_id}
+        return {"term": term, "leader_id": leader_id, "feature_level": self.feature_level}
+
+    def records(self, _: AdminRequest) -> dict[str, Any]:
+        records = [
+            b64encode(RECORDS.encode(it)).decode() for it in self.machine.kv.table.snapshot()
+        ]
+        has_peers = bool(self.machine.tunnels.table.records)
+        return {"records": records, "cursor": None, "has_peers": has_peers}
 
 
-PREVIEWS = {
-    each: {"records": [], "cursor": None} for each in ("snapshot_rights", "snapshot_records")
-}
+PREVIEWS = {"snapshot_records": {"records": [], "cursor": None}}
 empty_daemon = partial(FakeDaemon, **PREVIEWS)
+STAFF = TunnelAccess("wg0", "none", (AccessRule("staff", "10.1.0.0/24", "443/tcp"),))
+CLOSED = TunnelAccess("wg0", "none")
+PHONE = TunnelPeer("wg0", "phone", "B" * 42 + "A=", ("10.77.0.3/32",))
 
 
 class TestRestoring:
@@ -234,7 +276,8 @@ class TestRestoring:
         def status(request: AdminRequest) -> dict[str, Any]:
             return cluster.status(request) | {"cluster_id": cluster_id}
 
-        with empty_daemon(tmp_path, status=status, snapshot_restore=cluster.restore) as daemon:
+        answers = {"snapshot_restore": cluster.restore, "snapshot_records": cluster.records}
+        with FakeDaemon(tmp_path, status=status, **answers) as daemon:
             result = run("snapshot", "restore", str(tmp_path / "f"), *options, stdin=stdin)
         return result, [each.action for each in daemon.requests if each.action not in PREVIEWS]
 
@@ -334,128 +377,88 @@ class TestRestoring:
         save(tmp_path)
         monkeypatch.setattr("os.isatty", lambda _: True)
         result, actions = self.restore(tmp_path, Cluster(), "cluster-a", stdin="\n")
-        lost, restart, question, *_ = result.stderr.splitlines()
-        assert lost.endswith("All later changes would be lost.")
+        lost, vpn, restart, question, *_ = result.stderr.splitlines()
+        assert lost.endswith("would be lost.")
+        assert vpn.endswith("stay as they are.")
         assert restart.startswith("The services would restart")
         assert question.startswith("Replace all sessions")
         assert (result.exit_code, actions) == (5, ["status"])
         assert self.restore(tmp_path, Cluster(), "cluster-a", stdin="y\n")[0].exit_code == 0
         assert self.restore(tmp_path, Cluster(), "cluster-a", "--yes")[0].exit_code == 0
 
-    def test_it_names_the_peers_that_it_drops(
-        self, tmp_path: Path, directory: SnapshotDirectory
+    @pytest.mark.parametrize(
+        ("cluster_id", "saved", "present", "options", "after"),
+        [
+            ("cluster-a", [PEER, STAFF], [], (), []),
+            ("cluster-a", [PEER, STAFF], [PHONE], (), [PHONE]),
+            ("cluster-b", [STAFF], [], (), []),
+            ("cluster-b", [STAFF], [PHONE], (), [PHONE]),
+            ("cluster-b", [PEER, STAFF], [], (), [PEER, STAFF]),
+            ("cluster-b", [PEER, STAFF], [CLOSED], (), [PEER, CLOSED]),
+            ("cluster-b", [PEER, STAFF], [], ("--without-vpn",), []),
+            ("cluster-b", [PEER, STAFF], [PHONE], ("--without-vpn",), [PHONE]),
+        ],
+    )
+    def test_only_a_cluster_without_peers_takes_the_vpn_of_another(
+        self, tmp_path: Path, directory, cluster_id, saved, present, options, after
     ) -> None:
-        def peer(name: str, key: str, source: str = "cluster") -> dict[str, str]:
-            return {"name": name, "public_key": key, "source": source, "state": "active"}
-
-        def listed(request: AdminRequest) -> Any:
-            if request.params.service == "wg1":
-                return ServiceFailed("its file is missing")
-            if request.params.service == "app":
-                return InvalidArgument("there is no tunnel app")
-            if request.params.cursor:
-                return {"peers": [peer("tablet", "c"), peer("office", "d", "file")], "cursor": None}
-            return {"peers": [peer("laptop", PEER.public_key), peer("phone", "b")], "cursor": "b"}
-
-        make(directory, INDEX + 1, ("tunnel_peer", PEER))
-        run("snapshot", "save", str(tmp_path / "f"))
-        services = [{"name": name, "kind": "wireguard"} for name in ("wg0", "wg1")]
-        services.append({"name": "app", "kind": "command"})
-        status = {"cluster_id": "cluster-a", "services": services, "feature_level": 4}
-        with empty_daemon(tmp_path, status=status, tunnel_list=listed):
-            command = ("snapshot", "restore", str(tmp_path / "f"), "--dry-run")
-            shown = run(*command, "--old-rights").stdout
-        assert "Peers of wg0 that would be dropped: phone, tablet.\n" in shown
-        assert "The peers of wg1 cannot be compared: its file is missing.\n" in shown
-        assert " app" not in shown
-        assert "access rules, groups and expiries would return" in shown
-
-    def test_it_lists_the_settings_that_would_change(self, tmp_path: Path, directory) -> None:
-        payroll = NamedAddresses("payroll", ("10.1.0.20",))
-        then = TunnelDns("wg0", "10.77.0.1", "vpn.internal", ("10.1.0.53",), servers=(payroll,))
-        now = replace(then, upstreams=("10.1.0.54",), servers=())
-        make(directory, INDEX + 1, ("tunnel_dns", then))
-        run("snapshot", "save", str(tmp_path / "f"))
-        page = {"records": [b64encode(RECORDS.encode(now)).decode()], "cursor": None}
-
-        with empty_daemon(tmp_path, status={"cluster_id": "cluster-a"}, snapshot_records=page):
-            shown = run("snapshot", "restore", str(tmp_path / "f"), "--dry-run").stdout
-
-        assert "tunnel dns wg0: upstreams is 10.1.0.54 now, and would be 10.1.0.53.\n" in shown
-        assert "servers[payroll].addresses is not set now, and would be 10.1.0.20.\n" in shown
-
-    @pytest.mark.parametrize("options", [(), ("--old-rights",)])
-    def test_it_lists_the_rights_that_differ(self, tmp_path: Path, directory, options) -> None:
-        def rights(hours: int, group: str, default: str, to: str) -> list[Any]:
-            return [
-                replace(PEER, expires_ms=2**41 + hours * 3_600_000),
-                PeerProfile("wg0", PEER.public_key, group=group),
-                TunnelAccess("wg0", default, (AccessRule("staff", to),)),
-            ]
-
-        then, now = rights(9, "staff", "any", "internet"), rights(1, "guests", "none", "hub")
-        then.append(DisabledKey(PEER.public_key))
-        other = TunnelPeer("wg0", "phone", "B" * 42 + "A=", ("10.77.0.3/32",))
-        make(directory, INDEX + 1, *Tunnels([*then, other]).records())
+        make(directory, INDEX + 1, *Tunnels(saved).records())
         run("snapshot", "save", str(tmp_path / "f"))
         cluster = Cluster()
-        cluster.machine.tunnels = Tunnels(now)
-        present = PeerRights(*now[:2], False), TunnelRights(now[2]), EnabledKey(PEER.public_key)
-        with empty_daemon(
-            tmp_path,
-            status=lambda request: cluster.status(request) | {"cluster_id": "cluster-a"},
-            snapshot_rights={"records": [*map(encode_rights, present)], "cursor": None},
-            snapshot_restore=cluster.restore,
-        ) as daemon:
-            shown = run("snapshot", "restore", str(tmp_path / "f"), "--yes", *options).stderr
-        undone = [
-            "wg0: the default would change from none to any.",
-            "wg0: the group staff would gain internet.",
-            "wg0: the group staff would lose hub.",
-            "wg0: this would change: rule removed: staff may reach hub.",
-            "wg0: this would change: rule added: staff may reach internet.",
-        ]
-        staying = [
-            "wg0: this would stay: the default is none now, and any in the snapshot.",
-            "wg0: this would stay: the group staff has since lost internet.",
-            "wg0: this would stay: the group staff has since gained hub.",
-            "wg0: this would stay: since the snapshot, rule removed: staff may reach internet.",
-            "wg0: this would stay: since the snapshot, rule added: staff may reach hub.",
-        ]
-        assert "The services would restart, which interrupts the VPN" in shown
-        assert ("cannot tell which guarded addresses of wg0" in shown) == bool(options)
-        assert [line[2:] for line in shown.splitlines() if line.startswith("  ")] == [
-            *(undone if options else staying),
-            "laptop of wg0 expires 8h later in the snapshot.",
-            "laptop of wg0 has the group guests now, and the group staff in the snapshot.",
-            "laptop of wg0 is enabled now, and disabled in the snapshot.",
-            "phone of wg0 is only in the snapshot, and gets the rights it had then.",
-        ]
-        restored = {record for _, record in cluster.machine.tunnels.records()}
-        assert restored == {other, *(then if options else now)}
-        *_, last = (each for each in daemon.requests if each.action == "snapshot_restore")
-        assert last.params.old_rights == bool(options)
+        cluster.machine.tunnels = Tunnels(present)
 
-    def test_old_rights_announce_what_they_open(self, tmp_path: Path, directory) -> None:
-        then = TunnelAccess("wg0", "none", (AccessRule("staff", "10.1.0.0/24"),))
-        now = replace(then, rules=())
-        make(directory, INDEX + 1, *Tunnels([then]).records())
+        result, _ = self.restore(tmp_path, cluster, cluster_id, "--force", *options)
+
+        assert result.exit_code == 0, result.stderr
+        assert cluster.machine.replaced == 1
+        assert [record for _, record in cluster.machine.tunnels.records()] == after
+        assert ("removed after the snapshot would work again" in result.stderr) == (PEER in after)
+        assert ("stay as they are" in result.stderr) == (PEER not in after)
+
+    def test_the_peers_of_two_clusters_are_not_mixed(self, tmp_path: Path, directory) -> None:
+        make(directory, INDEX + 1, ("tunnel_peer", PEER))
         run("snapshot", "save", str(tmp_path / "f"))
-        payroll = {"text": "10.1.0.21 (payroll)", "to": [], "excluded": [], "is_cut": False}
-        payroll |= {"ports": [], "excluded_ports": []}
-        gain = {"group": "staff", "what": payroll, "guard": "it is guarded"}
-        command = ("snapshot", "restore", str(tmp_path / "f"), "--dry-run")
-        with empty_daemon(
-            tmp_path,
-            status={"cluster_id": "cluster-a"},
-            snapshot_rights={"records": [encode_rights(TunnelRights(now))], "cursor": None},
-            tunnel_access_openings={"guarded": [gain], "has_more_guarded": False, "moved": []},
-        ) as daemon:
-            assert "opens" not in run(*command).stdout
-            shown = run(*command, "--old-rights").stdout
-        assert "wg0: for staff, this opens 10.1.0.21 (payroll), although it is" in shown
-        [asked] = (it.params for it in daemon.requests if it.action == "tunnel_access_openings")
-        assert [rule.to for rule in asked.policy.rules] == ["10.1.0.0/24"]
+        cluster = Cluster()
+        cluster.machine.tunnels = Tunnels([replace(PHONE, is_removed=True)])
+
+        result, actions = self.restore(tmp_path, cluster, "cluster-b", "--force")
+
+        assert (result.exit_code, actions) == (1, ["status"])
+        assert "--without-vpn" in result.stderr
+        assert "nefia restore" in result.stderr
+
+    def test_old_rights_are_refused(self, tmp_path: Path, directory) -> None:
+        save(tmp_path)
+        result, actions = self.restore(tmp_path, Cluster(), "cluster-a", "--old-rights")
+        assert (result.exit_code, actions) == (2, [])
+        assert "nefia snapshot inspect FILE --policy" in result.stderr
+
+    def test_an_upgrade_has_to_finish_first(self, tmp_path: Path, directory) -> None:
+        save(tmp_path)
+        cluster = Cluster()
+        cluster.feature_level = 11
+        result, actions = self.restore(tmp_path, cluster, "cluster-a")
+        assert actions == ["status"]
+        assert "newer_format" in result.stderr
+
+    def test_it_lists_the_keys_that_differ_without_their_values(
+        self, tmp_path: Path, directory
+    ) -> None:
+        saved = [KeyValue(key, "secret", 1) for key in ("changed", "deleted", "same")]
+        make(directory, INDEX + 1, *(("key_value", it) for it in saved), ("tunnel_peer", PEER))
+        run("snapshot", "save", str(tmp_path / "f"))
+        cluster = Cluster()
+        for each in (KeyValue("added", "secret", 2), KeyValue("changed", "x", 3), saved[2]):
+            cluster.machine.kv.store(each)
+
+        result, _ = self.restore(tmp_path, cluster, "cluster-a", "--dry-run", "-o", "json")
+
+        assert json.loads(result.stdout)["differences"] == [
+            "key value added would be deleted.",
+            "key value changed would be changed.",
+            "key value deleted would be added.",
+        ]
+        assert "secret" not in result.stdout + result.stderr
 
     def test_a_snapshot_of_another_cluster_is_refused(
         self, tmp_path: Path, directory: SnapshotDirectory

@@ -171,13 +171,35 @@ def test_a_guest_reaches_raft_only_by_a_rule_that_no_restore_brings_back(site: S
     assert standby.cli("snapshot", "save", saved).returncode == 0
     office.tunnel("access", "revoke", "guests", address)
     office.tunnel("set", "laptop", "--expires", "1h")
-    for options in (["--dry-run"], [], ["--old-rights"]):
-        done = standby.cli("snapshot", "restore", saved, "--yes", *options)
-        assert done.returncode == 0, done.stderr
-        change = "would gain" if "--old-rights" in options else "has since lost"
-        assert f"guests {change} {address}/32" in done.stdout + done.stderr
-        assert "laptop of tunnel has an expiry only now" in done.stdout + done.stderr
-        assert (address in office.tunnel("access", "show")) == ("--old-rights" in options)
+    standby.ok("snapshot", "restore", saved, "--yes")
+    assert address not in office.tunnel("access", "show")
+    old_policy = site.directory / "old.yaml"
+    old_policy.write_text(standby.cli("snapshot", "inspect", saved, "--policy").stdout)
+    office.tunnel("access", "apply", str(old_policy), "--overwrite")
+    assert address in office.tunnel("access", "show")
+
+
+def test_a_restore_cuts_off_no_device_and_lets_in_no_old_key(site: Site) -> None:
+    office = Remotes(site).form()
+    saved = str(site.directory / "saved")
+    names = ("old", "rekeyed", "newcomer")
+    files = {name: str(site.directory / f"{name}.conf") for name in names}
+    hosts = {name: site.add_host(110 + number) for number, name in enumerate(names)}
+    office.tunnel("add", "phone", "--output", files["old"])
+    site.leader().ok("kv", "put", "cursor", "17")
+    site.leader().ok("snapshot", "save", saved)
+    site.leader().ok("kv", "delete", "cursor")
+    office.tunnel("rotate", "phone", "--output", files["rekeyed"])
+    office.tunnel("add", "tablet", "--output", files["newcomer"])
+
+    office.follower().ok("snapshot", "restore", saved, "--yes")
+
+    assert site.serving().ok("kv", "get", "cursor").strip() == "17"
+    for name in names:
+        hosts[name].run("wg-quick", "up", files[name])
+    until(lambda: reaches(hosts["newcomer"]), "the device that was added since gets through")
+    until(lambda: reaches(hosts["rekeyed"]), "the new key gets through")
+    assert not reaches(hosts["old"], seconds=1)
 
 
 BY_PORT = {

@@ -79,10 +79,8 @@ def test_dns_and_the_rules_move_together(site: Site):
     seconds_until(hub.laptop, NAME, [SECOND])
     leader.ok("tunnel", "dns", "unname", "payroll")
     leader.ok(*apply("192.0.2.120/31"))
-    assert (
-        f"{NAME} has no address"
-        in leader.cli("snapshot", "restore", str(saved), "--dry-run").stderr
-    )
+    leader.ok("snapshot", "restore", str(saved), "--yes")
+    assert NAME not in site.serving().ok("tunnel", "dns", "show")
 
 
 def test_dnsmasq_answers_what_the_model_publishes(site: Site):

@@ -213,7 +213,8 @@ def next_commands(choices: Choices, machine: Machine) -> Iterator[Command]:
         case "crafted":
             yield from choices.of((SOUND, *CRAFTED.values()))
         case _:
-            for step in steps("fuzzed", list(machine.snapshot_records()), 1):
+            vpn = choices.of(("keep", "fill"))
+            for step in steps("fuzzed", list(machine.snapshot_records()), 1, vpn):
                 yield (
                     corrupted(choices, step)
                     if isinstance(step, RestorePart)
@@ -288,7 +289,7 @@ def examine(machine: Machine) -> None:
     json_bytes([*map(views.session, machine.list_sessions(limit=1_000)[0])])
     json_bytes([shown(event) for event in machine.history(1_000)])
     other = Machine()
-    for step in steps("r", stored(machine), 1):
+    for step in steps("r", stored(machine), 1, "fill"):
         validate(step)
         [outcome] = other.apply(other.applied_index + 1, [Change(0, "", step)])
         assert not isinstance(outcome, Refusal), outcome

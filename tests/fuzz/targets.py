@@ -178,7 +178,7 @@ def restoring() -> tuple[Step, ...]:
     commands: tuple[Command, ...] = (session, PushTasks(tasks), ClaimTasks("w", "", "", 1_000, 1))
     for index, command in enumerate(commands):
         machine.apply(index + 1, [Change(1_000, "", command)])
-    return tuple(steps("r", machine.snapshot_records(), 2))
+    return tuple(steps("r", machine.snapshot_records(), 2, "fill"))
 
 
 @cache

@@ -29,6 +29,7 @@ from nefia.hub.service import (
     MAX_SHOWN_PEERS,
     POLL_SECONDS,
 )
+from nefia.migrations.vpn_restores import replaced_by
 from nefia.services.interface import Tenure
 from nefia.state.commands import AdvanceTime
 from nefia.state.records import PeerSighting
@@ -434,7 +435,7 @@ async def test_the_file_counts_again_when_an_import_is_undone(
     store, tools = FakeStore(), FakeTools()
     for name in ("imported", "added"):
         add(store.driver, name)
-    store.driver.machine.tunnels = store.driver.machine.tunnels.replaced_by(())
+    store.driver.machine.tunnels = replaced_by(store.driver.machine.tunnels, (), level=2, now=0)
     await started(inner, tools, store)
     assert (key("imported") in tools.told[-1], key("added") in tools.told[-1]) == (True, False)
 

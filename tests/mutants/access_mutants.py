@@ -8,7 +8,7 @@ SERVICE = "nefia/hub/service.py"
 ENFORCER = "nefia/hub/access/enforcer.py"
 LAYOUT = "nefia/hub/access/layout.py"
 CHAINS = "nefia/hub/access/group_chains.py"
-RIGHTS = "nefia/state/tunnels/rights.py"
+MACHINE = "nefia/state/machine.py"
 READERS = "nefia/config/files/readers.py"
 
 
@@ -23,9 +23,7 @@ def _unnamed(name: str, old: str, new: str, file: str = LAYOUT) -> Mutant:
     return Mutant(29, f"access: {name}", file, old, new, tests, simulated=False)
 
 
-def _restore(
-    name: str, file: str, old: str, new: str, test: str = "a_restore_widens_nobodys_access"
-) -> Mutant:
+def _restore(name: str, file: str, old: str, new: str, test: str) -> Mutant:
     tests = (f"tests/hub/actions/test_restore.py::test_{test}",)
     return Mutant(29, f"access: a restore {name}", file, old, new, tests, simulated=False)
 
@@ -140,30 +138,33 @@ ACCESS_MUTANTS = (
         "recorded_ms is None or",
         _LIFETIMES + "an_upgrade_alone_shortens_no_lifetime",
     ),
-    _restore("brings back old rules", RIGHTS, "in (rules, people)", "in (people,)"),
-    _restore("brings back old groups", RIGHTS, '("group", "identity",', '("identity",'),
-    _restore("extends an expiry", RIGHTS, "replace(then, expires_ms=earlier_ms)", "then"),
-    _restore("frees a peer of the file", RIGHTS, "elif now.restricts_file:", "elif False:"),
     _restore(
-        "lets a sign-in undo a limit",
-        RIGHTS,
-        '("is_group_fixed", "is_expiry_fixed")',
-        "()",
-        "no_sign_in_undoes_what_an_administrator_has_set_since",
+        "replaces the VPN",
+        MACHINE,
+        "if end.vpn is None:",
+        "if True:",
+        "a_restore_changes_no_record_of_the_vpn",
     ),
     _restore(
-        "ends unchecked",
-        "nefia/hub/actions/restore.py",
-        "if not request.old_rights:",
-        "if False:",
-        "a_change_during_a_restore_is_not_undone",
+        "lets the cluster time overtake the expiries",
+        MACHINE,
+        "postponed(self.tunnels, now - self.time_ms)",
+        "self.tunnels",
+        "the_snapshot_of_an_older_cluster_ends_nobodys_access",
     ),
     _restore(
-        "races with a change",
-        "nefia/admin/actions/context.py",
-        "command.may_take_rights",
+        "fills a cluster that has peers",
+        MACHINE,
+        'command.vpn == "fill" and self.tunnels.table.records',
         "False",
-        "no_change_comes_between_the_check_and_the_last_step",
+        "a_peer_that_is_added_during_a_fill_ends_it",
+    ),
+    _restore(
+        "prefers the saved records",
+        "nefia/state/tunnels/restores.py",
+        "[*saved, *(record for _, record in present.records())]",
+        "[*(record for _, record in present.records()), *saved]",
+        "a_person_who_is_suspended_here_stays_so_after_a_fill",
     ),
     _copy("keeps its mode", "nefia/config/files/changes.py", "in narrowed(sets):", "in sets:"),
     _copy("trusts another user's directory", READERS, "one.user in (ROOT, other.user)", "True"),

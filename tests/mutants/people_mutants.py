@@ -9,7 +9,6 @@ PEOPLE = "nefia/state/tunnels/people.py"
 SOURCES = "nefia/state/tunnels/group_sources.py"
 PROFILES = "nefia/state/tunnels/profiles.py"
 VISITORS = "nefia/state/tunnels/visitors.py"
-RIGHTS = "nefia/state/tunnels/rights.py"
 CLAIMS = "nefia/hub/peers/claims.py"
 PROVIDER = "nefia/hub/actions/provider.py"
 GRANTS = "nefia/hub/actions/grants.py"
@@ -78,14 +77,6 @@ PEOPLE_MUTANTS = (
         "openid.groups and not _was_left_ungrouped(person, devices)",
     ),
     _mutant("a rollback leaves the default", CLAIMS, "person.is_unmapped"),
-    _mutant("a restore brings back people", RIGHTS, "in (rules, people)", "in (rules,)"),
-    _mutant("a restore brings back rules", RIGHTS, "in (rules, people)", "in (people,)"),
-    _mutant("a restore brings back groups", RIGHTS, '("group", "identity",', '("identity",'),
-    _mutant("a restore brings back owners", RIGHTS, '("group", "identity",', '("group",'),
-    _mutant("a restore forgets a lost group", RIGHTS, ', "has_lost_group"', ""),
-    _mutant("a restore frees a group", RIGHTS, '"is_group_fixed"', '"group"'),
-    _mutant("a restore extends an expiry", RIGHTS, "replace(then, expires_ms=earlier_ms)", "then"),
-    _mutant("a restore frees a peer of the file", RIGHTS, ", self.profile.identity)", ")"),
     _of_lists(
         "no steps are rehearsed",
         "nefia/state/tunnels/together.py",

@@ -54,7 +54,7 @@ TARGETS = {
     "nefia/state/tunnels/group_sources.py": "tests/hub/",
     "nefia/state/tunnels/passkeys.py": "tests/hub/",
     "nefia/state/tunnels/people.py": "tests/hub/",
-    "nefia/state/tunnels/rights.py": "tests/hub/",
+    "nefia/state/tunnels/restores.py": "tests/hub/",
     "nefia/state/tunnels/rule.py": "tests/hub/",
     "nefia/state/tunnels/visitors.py": "tests/hub/",
     # The copies of open connections.

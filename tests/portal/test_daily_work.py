@@ -131,13 +131,13 @@ async def test_a_renamed_device_keeps_all_else_also_after_a_lost_answer(web):
     assert await office.peer(new := own.replace("phone", "pad")) == before | {"name": new}
 
 
-async def test_a_restore_brings_back_the_old_name_but_not_the_old_group(web):
+async def test_a_restore_brings_back_neither_the_old_name_nor_the_old_group(web):
     key, saved = await add(web, group="it"), save(web.office)
     await web.office.tunnel("rename", name="tablet", new_name="till")
     await web.office.tunnel("set", name="till", group="guests")
     await add(web)
     await restore(web.office, saved)
-    peer = await web.office.peer("tablet")
+    peer = await web.office.peer("till")
     assert (peer["public_key"], peer["group"], peer["state"]) == (key, "guests", "active")
 
 

@@ -3,6 +3,7 @@
 import lzma
 from hashlib import sha256
 
+import msgspec
 import pytest
 
 from nefia.state import codec
@@ -96,3 +97,23 @@ def test_the_saved_snapshot_restores_every_session_task_and_token(release):
     assert [(each.id, each.state, each.token) for each in held(restored, Task)] == [
         (task["id"], task["state"], task["token"]) for task in listed["tasks"]
     ]
+
+
+@each_release
+def test_a_snapshot_fills_a_new_cluster_with_its_whole_vpn(release):
+    sources = [data.machine_of(FIXTURES / release / "saved.snapshot")]
+    for story in msgspec.msgpack.decode(stories(release)):
+        held = next(records for _, records in reversed(story) if records)
+        records = [codec.RECORDS.decode(each) for each in held]
+        sources.append(Machine.from_records((each.stored.kind, each) for each in records))
+
+    def vpn(machine):
+        return [it for _, it in machine.tunnels.records() if it.stored.restore.takes_saved]
+
+    for saved in sources:
+        new = Machine()
+        fill = steps("restore", saved.snapshot_records(), 1, "fill")
+        new.apply(1, [Change(0, "", step) for step in fill])
+        assert new.replaced == 1
+        assert vpn(new) == vpn(saved)
+    assert any(map(vpn, sources)) or release in ("e82f0cb", "c22b662")

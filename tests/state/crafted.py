@@ -16,7 +16,7 @@ from nefia.state.records import Session, Task, TaskState
 from nefia.state.restore import Step
 
 BEGIN = BeginRestore("crafted", 1_000, 9, 9, 0, 0)
-END = EndRestore("crafted", 1, 9)
+END = EndRestore("crafted", 1, 9, vpn="keep")
 TASK = Task(
     number=1,
     queue="q",

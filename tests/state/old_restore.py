@@ -12,21 +12,20 @@ from nefia.state.tunnels.validation import MAX_NETWORKS_TO_REMOVE
 
 def steps(restore_id, records, term, level=2):
     """Use no command above `level`, unless a record needs it."""
-    begin, *parts, end = restore.steps(restore_id, records, term)
-    if level < 4:
-        parts = [each for each in parts if not _is_empty_at_level_4(each)]
+    begin, *parts, end = restore.steps(restore_id, records, term, "fill")
+    kinds = {type(each) for each in parts}
+    # Even an empty part said by which level's rules the restore ends.
+    if not kinds & {RestoreTunnelPeersV3, RestoreTunnelPeersV4}:
+        parts.append(RestoreTunnelPeersV3(restore_id, 0, ()))
+    if level >= 4 and RestoreTunnelPeersV4 not in kinds:
+        parts.append(RestoreTunnelPeersV4(restore_id, 0, ()))
     of_peers = [each for each in parts if type(each) is RestoreTunnelPeersV3]
     if level < 3 and _fit_level_2(of_peers):
         parts = [*filter(None, map(_at_level_2, parts))]
     yield begin
     for number, part in enumerate(parts):
         yield replace(part, number=number)
-    yield replace(end, parts=len(parts))
-
-
-def _is_empty_at_level_4(part):
-    is_settings = type(part) is RestoreTunnelPeersV4
-    return is_settings and not (part.profiles or part.defaults or part.access)
+    yield replace(end, parts=len(parts), keeps_last_rights=level >= 11, vpn=None)
 
 
 def _fit_level_2(parts):

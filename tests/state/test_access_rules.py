@@ -7,18 +7,14 @@ from msgspec.structs import replace
 
 from nefia.api.hub.access import MAX_GROUP_RULES, MAX_RULES, Rule, described
 from nefia.base.errors import DataDamaged
-from nefia.cli.snapshot_rights import differences
 from nefia.state.commands import AllowAccess, EndAccess, RevokeAccess, SetAccess
 from nefia.state.machine import Machine
 from nefia.state.records import (
     AccessPolicy,
     AccessRule,
     Denial,
-    Inclusion,
-    NamedNetworks,
     TunnelAccess,
 )
-from nefia.state.tunnels.rights import TunnelRights
 from nefia.state.tunnels.validation import MAX_RESTRICTED_TUNNELS
 from tests.state.old_restore import steps
 from tests.state.peers import restore
@@ -132,48 +128,6 @@ def test_a_restore_carries_a_whole_policy_and_no_expectation_stops_it() -> None:
     assert stored(driver).shown_for("staff") == (Rule("any"),)
     restore(driver, with_exception)
     assert stored(driver).policy == POLICY
-
-
-def test_a_restore_compares_what_names_and_included_groups_stand_for() -> None:
-    then = TunnelAccess.of("wg0", POLICY)
-    now = replace(then, names=(NamedNetworks("payroll", ("10.1.0.21/32",)),), expectations=())
-    said = "\n".join(differences([then], [TunnelRights(now)], saved_ms=0))
-    assert "the group finance has since gained 10.1.0.20/32 (all ports but 443/tcp)." in said
-    assert "the group finance has since lost 10.1.0.21/32 (all ports but 443/tcp)." in said
-    assert "expectation removed: staff must not reach payroll on 22/tcp" in said
-
-
-def test_a_restore_tells_of_no_address_that_a_group_has_had_throughout() -> None:
-    def with_payroll_at(network: str) -> TunnelAccess:
-        rules = (
-            AccessRule("finance", "payroll"),
-            AccessRule("staff", "10.1.0.0/24", excluded=("payroll",)),
-        )
-        names = (NamedNetworks("payroll", (network,)),)
-        return TunnelAccess("wg0", "none", rules, names, (Inclusion("finance", "staff"),))
-
-    now = TunnelRights(with_payroll_at("10.1.0.21/32"))
-    said = differences([with_payroll_at("10.1.0.20/32")], [now], saved_ms=0)
-    assert [each for each in said if "the group" in each] == [
-        "wg0: this would stay: the group staff has since lost 10.1.0.21/32.",
-        "wg0: this would stay: the group staff has since gained 10.1.0.20/32.",
-    ]
-
-
-@pytest.mark.parametrize(
-    ("to", "ports", "is_gained"),
-    [
-        ("10.1.0.2/32", "7000/tcp", True),
-        ("169.254.77.7/32", "80/tcp", True),
-        ("169.254.77.7/32", "53/udp", False),
-        ("10.1.0.2/32", "80/tcp", False),
-    ],
-)
-def test_a_restore_tells_of_what_any_does_not_open(to, ports, is_gained) -> None:
-    now = TunnelAccess("wg0", "none", (AccessRule("staff", "any"),))
-    then = replace(now, rules=(AccessRule("staff", to, ports), *now.rules))
-    said = differences([then], [TunnelRights(now)], 0, old_rights=True, member_ports={7000})
-    assert (f"staff would gain {to}" in "\n".join(said)) == is_gained
 
 
 def test_an_exception_that_another_rule_opens_is_not_described_as_closed() -> None:

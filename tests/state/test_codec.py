@@ -104,6 +104,7 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.BeginRestore("r-1", 1_000, 3, 2**41, 1_001, 0),
     c.RestorePart("r-1", 0, b"\x90", b"\x90"),
     c.EndRestore("r-1", 1, 2**42),
+    c.EndRestore("r-1", 1, 2**42, vpn="keep"),
     c.AcquireTenure(7),
     c.ReleaseTenure(7),
     c.Remember("wg0", "key=", "192.0.2.7:51820"),

@@ -20,7 +20,7 @@ from nefia.state.tables import hash_sum
 from tests.state.state_driver import Driver
 from tests.state.wire_records import GRANT
 
-NOTE = {"kind": "note", "type_byte": 255, "level": 5, "key": ("id",), "restore": Restore.REPLACE}
+NOTE = {"kind": "note", "type_byte": 255, "level": 5, "key": ("id",), "restore": Restore.FILL}
 
 
 @pytest.fixture
@@ -78,23 +78,21 @@ def test_a_declared_record_is_saved_digested_and_checked(declare):
 
 
 @pytest.mark.parametrize(
-    ("rule", "restored", "is_recovered"),
+    ("rule", "filled", "is_recovered"),
     [
-        (Restore.REPLACE, "deleted old", True),
-        (Restore.PREFER_SAVED, "deleted old added", True),
-        (Restore.PREFER_PRESENT, "deleted new added", True),
+        (Restore.FILL, "deleted new added", True),
         (Restore.KEEP, "new added", True),
         (Restore.LOCAL, "new added", False),
-        (Restore.VOID, "", False),
     ],
 )
-def test_restores_follow_the_declared_rule(declare, rule, restored, is_recovered):
+def test_restores_follow_the_declared_rule(declare, rule, filled, is_recovered):
     note = declare(restore=rule)
     saved = holding(note("a", "deleted"), note("b", "old"))
-    driver = Driver(holding(note("b", "new"), note("c", "added")))
-    for step in steps("r", saved.snapshot_records(), 1):
-        driver.do(decode_step(encode_step(step)))
-    assert (driver.machine.replaced, texts(driver.machine)) == (1, restored)
+    for vpn, expected in {"keep": "new added", "fill": filled}.items():
+        driver = Driver(holding(note("b", "new"), note("c", "added")))
+        for step in steps("r", saved.snapshot_records(), 1, vpn):
+            driver.do(decode_step(encode_step(step)))
+        assert (driver.machine.replaced, texts(driver.machine)) == (1, expected)
     saved.tunnels.void_after_recovery()
     assert bool(texts(saved)) == is_recovered
 
@@ -103,7 +101,7 @@ def test_a_restore_carries_no_record_twice_or_against_its_rule(declare):
     note, driver = declare(), Driver()
     with pytest.raises(InvalidArgument, match="of this kind"):
         RestoreRecords("r", 0, "grant", msgspec.msgpack.encode([GRANT])).check()
-    begin, *_, part, _ = steps("r", holding(note("a", "1")).snapshot_records(), 1)
+    begin, *_, part, _ = steps("r", holding(note("a", "1")).snapshot_records(), 1, "fill")
     driver.do(begin)
     driver.do(replace(part, number=0))
     assert driver.refused(replace(part, number=1)) == "invalid_argument"

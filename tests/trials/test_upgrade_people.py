@@ -151,7 +151,7 @@ def test_people_of_0_3_0_keep_their_access_and_can_then_be_removed(tmp_path, tim
         company.nefia("snapshot", "restore", saved, "--yes")
         company.fail_over()
         assert Visitor(company).sign_in("admin").status == 403
-        check(company, files, kept_out=files.keys() - {"intern"})
+        check(company, files, kept_out={"unmatched", "admin", "staff", "tablet"})
 
 
 def test_devices_passkeys_and_tokens_of_0_4_0_survive_and_gain_no_rights(tmp_path, timeouts):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import nullcontext
 from typing import Any
 
 import structlog
@@ -35,14 +34,11 @@ class Context:
     def __init__(self, node: Node) -> None:
         self.node = node
         self.reads = trio.Semaphore(READS_PER_ROUND)
-        self.changing_rights = trio.Lock()
-        """Keeps a change of rights from coming between a restore's check and its last step."""
         self._views = Views(0)
 
     async def commit(self, command: Command, request_id: str) -> Outcome:
         """Propose `command` and return its outcome. A refusal is raised as its NefiaError."""
-        async with self.changing_rights if command.may_take_rights else nullcontext():
-            return unless_refused(await self.node.replica.change(command, request_id, caller_key()))
+        return unless_refused(await self.node.replica.change(command, request_id, caller_key()))
 
     async def machine(self, request: Read[Any]) -> Machine:
         """Wait for this read's turn, and return the state machine.

@@ -16,7 +16,7 @@ from typing import Annotated, Self, TypeAlias
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from nefia.api.action import Change, Read, ReadResult
-from nefia.api.hub.access_answers import Advice, Effect, Openings, Reachers
+from nefia.api.hub.access_answers import Advice, Effect, Reachers
 from nefia.api.hub.access_policy import Policy
 from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Name, PageLimit
 from nefia.base.errors import InvalidArgument
@@ -316,17 +316,6 @@ class AccessWho(Read[Reachers]):
         self.to = checked_question(self.to)
         self.ports = tuple(map(checked_ports, self.ports))
         return self
-
-
-class AccessOpenings(Read[Openings]):
-    """List the guarded addresses that another policy would open, for the preview of a restore.
-    Like a restore, and unlike a dry run of `tunnel_access_apply`, no expectation refuses it."""
-
-    action = "tunnel_access_openings"
-
-    policy: Policy
-    """The other policy."""
-    service: Tunnel = ""
 
 
 class _OnRules(Change[AccessResult]):

@@ -211,17 +211,6 @@ class Effect(Struct, kw_only=True):
     Empty from a leader before 0.9.0."""
 
 
-class Openings(ReadResult):
-    """What another policy would open, although an exception or an expectation guards it."""
-
-    guarded: tuple[GuardedGain, ...]
-    """The guarded addresses within all gains. Of more than 200, each group has its share."""
-    has_more_guarded: bool
-    """Some of those are left out."""
-    moved: tuple[str, ...]
-    """A sentence for each guarded name that would be more open at its new address."""
-
-
 class Way(Struct):
     """A rule by which a group reaches a target."""
 

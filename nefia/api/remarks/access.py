@@ -194,7 +194,7 @@ class NamesDiffer(StatusWarning, tag="access_name_differs_in_dns"):
 
 class PublishedNameUnanswered(StatusWarning, tag="access_published_name_unanswered"):
     """A name in the hub's DNS follows a name of the access rules that is missing, or that DNS
-    cannot hold. A restore can cause that."""
+    cannot hold. A restore can cause that, if it adds another cluster's DNS to this one's rules."""
 
     headline = "{service}: {name} has no address"
     remedy = (

@@ -11,7 +11,6 @@ enforcer      keeps the tables in force from before a tunnel's link exists until
 verdict       says what the rules do to one connection, without asking the kernel
 terrain       says all that a rule opens, as `blocks` of addresses and ports
 questions     finds the rules that lead to a target, and what a change gains and loses
-comparison    finds gains and losses without a hub, for the preview of a restore
 outcome       says what a change of the policy or of a device's group makes whom gain and lose
 guarded       finds the addresses within a gain from which the policy keeps somebody
 wording       puts those blocks into words

@@ -23,10 +23,7 @@ from nefia.hub.access.spans import Spans
 from nefia.state.records import (
     AccessPolicy,
     NamedAddresses,
-    Record,
-    TunnelAccess,
     TunnelDns,
-    UnusedNames,
 )
 from nefia.state.tunnels.validation import is_host
 
@@ -129,14 +126,6 @@ def warnings(dns: TunnelDns | None, policy: AccessPolicy) -> Iterator[Remark]:
         if why := _obstacle(name, names.get(name, ())):
             yield PublishedNameUnanswered(dns.service, full_name, why)
     yield from namesakes(dns, policy)
-
-
-def warnings_in(records: Sequence[Record]) -> Iterator[Remark]:
-    """Like `warnings`, for all tunnels of a state that a restore would leave."""
-    of_policies = (each for each in records if isinstance(each, TunnelAccess | UnusedNames))
-    policies = {each.service: each.policy for each in of_policies}
-    for dns in (each for each in records if isinstance(each, TunnelDns)):
-        yield from warnings(dns, policies.get(dns.service, AccessPolicy()))
 
 
 def namesakes(dns: TunnelDns, policy: AccessPolicy) -> Iterator[NamesDiffer]:

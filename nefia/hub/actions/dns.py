@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from itertools import islice
 from typing import TypeAlias
 
 import trio
@@ -25,6 +24,7 @@ from nefia.base.clock import sleep
 from nefia.base.errors import Conflict, NefiaError
 from nefia.base.text import ip_of, listed
 from nefia.config.tunnel.client_routes import LOCAL_NETWORKS, is_within
+from nefia.hub import former_values
 from nefia.hub.access import published_names
 from nefia.hub.actions.name_servers import reach_of
 from nefia.hub.actions.peer_admin import PeerAdmin
@@ -38,13 +38,11 @@ from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.peers.reach import Reach
 from nefia.services.interface import ServiceState
 from nefia.state.commands import SetTunnelDns
-from nefia.state.differences import between
 from nefia.state.records import PeerState, TunnelDns
 
 CHECK_SECONDS = 15.0
 APPLY_SECONDS = 5.0
 POLL_SECONDS = 0.05
-MAX_RECORDED_SETTINGS = 8
 
 Reports: TypeAlias = dict[str, Readiness | None]
 """By node. One that does not answer has None."""
@@ -213,9 +211,8 @@ class DnsActions:
             change = "changed"
         else:
             change = "switched on"
-        changes = islice(between(before.dns, new, service), MAX_RECORDED_SETTINGS)
-        said = (f"{it.field}: {it.after or 'none'} (was {it.now or 'none'})" for it in changes)
-        await self._hubs.record(TunnelDnsChanged(service, change, tuple(said)))
+        for said in former_values.of_dns(before.dns, new):
+            await self._hubs.record(TunnelDnsChanged(service, change, said))
         return True
 
     async def _await_effect(self, service: str, new: TunnelDns | None) -> None:

@@ -43,6 +43,7 @@ from nefia.api.hub.tunnels import (
 from nefia.api.services import Traffic
 from nefia.base.errors import NefiaError
 from nefia.base.text import MAX_LISTED_KEYS
+from nefia.hub import former_values
 from nefia.hub.actions.regrouping import GroupChange, peer_in
 from nefia.hub.actions.rule_admin import RuleAdmin
 from nefia.hub.actions.together import commit_with_history
@@ -291,7 +292,8 @@ class PeerAdmin:
             await self._commit(command, request.request_id, ())
             after = evolve(directory, registry=tunnel.store.registry()).defaults
             if changed := after != directory.defaults:
-                await self._hubs.record(TunnelDefaultsChanged(directory.service))
+                for settings in former_values.of_defaults(directory.defaults, after):
+                    await self._hubs.record(TunnelDefaultsChanged(directory.service, settings))
             return DefaultsResult(directory.service, peer_settings.shown_defaults(after), changed)
 
     async def _existing(

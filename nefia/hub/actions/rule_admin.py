@@ -18,7 +18,7 @@ from msgspec.structs import asdict, replace
 from nefia.admin.actions.action import performs
 from nefia.api.history import AccessEnded
 from nefia.api.hub import access as api
-from nefia.api.hub.access_answers import Effect, Openings, Reachers
+from nefia.api.hub.access_answers import Effect, Reachers
 from nefia.api.hub.access_entries import RuleEntry
 from nefia.api.hub.tunnels import ClientParams
 from nefia.base.clock import sleep
@@ -102,20 +102,6 @@ class RuleAdmin:
                     unread.append(f"The tunnel {name} cannot be read, and may reach it too.")
             found = await self._hubs.in_thread(lambda: survey.who(policy, request, others))
             return replace(found, warnings=(*found.warnings, *unread))
-
-    @performs(api.AccessOpenings)
-    async def openings(self, request: api.AccessOpenings) -> Openings:
-        await self._hubs.context.machine(request)
-        async with self._reading:
-            survey = await survey_of(self._hubs, request.service)
-            before = self._stored(survey.hub.service)
-
-            def work() -> Openings:
-                after = edits.stored(request.policy)
-                after.check()
-                return survey.openings(before, after)
-
-            return await self._hubs.in_thread(work)
 
     @performs(api.AccessAllow)
     async def allow(self, request: api.AccessAllow) -> api.AccessResult:

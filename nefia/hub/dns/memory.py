@@ -1,7 +1,4 @@
-"""What a leader has seen of a tunnel's DNS, and leaves to its successors.
-
-These are no settings, so a restore keeps them.
-"""
+"""What a leader has seen of a tunnel's DNS, and leaves to its successors."""
 
 from __future__ import annotations
 

@@ -150,15 +150,6 @@ class Survey:
             moved=moved,
         )
 
-    def openings(self, before: AccessPolicy, after: AccessPolicy) -> answers.Openings:
-        """Return the part of the `effect` that is about guarded addresses."""
-        outcome = self._outcome(before, after)
-        return answers.Openings(
-            guarded=outcome.guarded,
-            has_more_guarded=outcome.has_more_guarded,
-            moved=self._moved(before, after),
-        )
-
     def _outcome(self, before: AccessPolicy, after: AccessPolicy) -> Outcome:
         shifts = [Shift(each, each) for each in self._groups(before, after)]
         return outcome_of(self.terrain, before, after, shifts)

@@ -24,7 +24,6 @@ class MarkUnchecked(Command, frozen=True, tag=170):
 
     action = "mark_unchecked"
     level = 6
-    may_take_rights = False
 
     people: tuple[Identity, ...]
     has_signed_in: bool = False
@@ -43,7 +42,6 @@ class ClearUnchecked(Command, frozen=True, tag=171):
 
     action = "clear_unchecked"
     level = 6
-    may_take_rights = False
 
     people: tuple[Identity, ...]
 
@@ -60,7 +58,6 @@ class StartLifetimes(Command, frozen=True, tag=172):
 
     action = "start_lifetimes"
     level = 6
-    may_take_rights = True
 
     service: str
     public_keys: tuple[str, ...]
@@ -90,7 +87,6 @@ class RecordLifetime(Command, frozen=True, tag=175):
 
     action = "record_lifetime"
     level = 8
-    may_take_rights = False
 
     lifetime: DeviceLifetime
 
@@ -103,7 +99,6 @@ class MovePerson(Command, frozen=True, tag=173):
 
     action = "move_person"
     level = 6
-    may_take_rights = True
     may_differ = frozenset({"name"})
 
     old: Identity

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Literal, TypeAlias
 
 import attrs
 import msgspec
@@ -153,6 +153,10 @@ _sessions_of = msgspec.msgpack.Decoder(list[Session]).decode
 _tasks_of = msgspec.msgpack.Decoder(list[Task]).decode
 
 
+VpnInRestore: TypeAlias = Literal["keep", "fill"]
+"""With "keep", the VPN stays as it is. With "fill", a cluster without peers gets the snapshot's."""
+
+
 class EndRestore(Command, frozen=True, tag=17):
     """Completes a restore, and replaces the state."""
 
@@ -166,7 +170,9 @@ class EndRestore(Command, frozen=True, tag=17):
     """The smallest token of the new epoch. It is larger than every term and token issued so far,
     here or in the snapshot's cluster. The leader raises its term to that epoch too."""
     keeps_last_rights: Annotated[bool, Since(11)] = False
-    """If True, a peer that the restore undoes keeps its `LastRights`."""
+    """If True, a peer that the restore undoes keeps its `LastRights`. It is ignored with `vpn`."""
+    vpn: Annotated[VpnInRestore | None, Since(12)] = None
+    """None in older entries, which replace the VPN's records (`migrations.vpn_restores`)."""
 
     def check(self) -> None:
         not_empty("restore_id", self.restore_id)

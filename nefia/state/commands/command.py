@@ -41,14 +41,6 @@ class Command(CommandPart, frozen=True):
     them.
     """
 
-    may_take_rights: ClassVar[bool] = False
-    """It can take access away that a restore would give back (`state.tunnels.rights`).
-
-    The leader then keeps it from coming between a restore's check and its last step. Each of the
-    hub's commands has to say so itself. It is False for what the state keeps through any restore,
-    such as the revocation of a key.
-    """
-
     def check(self) -> None:
         """Raise InvalidArgument or TooLarge if the command must not be proposed."""
         raise NotImplementedError

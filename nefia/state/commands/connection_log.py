@@ -16,7 +16,6 @@ class SetLogRetention(Command, frozen=True, tag=190):
 
     action = "set_log_retention"
     level = 6
-    may_take_rights = False
 
     retention_ms: int
 
@@ -39,7 +38,6 @@ class EraseConnections(Command, frozen=True, tag=244):
 
     action = "erase_connections"
     level = 7
-    may_take_rights = False
 
     identity: Identity
 

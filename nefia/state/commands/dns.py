@@ -13,7 +13,6 @@ class SetTunnelDns(Command, frozen=True, tag=84):
 
     action = "tunnel_dns"
     level = 8
-    may_take_rights = False
 
     service: str
     dns: TunnelDns | None

@@ -26,7 +26,6 @@ class AddGrant(Command, frozen=True, tag=90):
 
     action = "add_grant"
     level = 4
-    may_take_rights = False
 
     grant: Grant
     valid_ms: int
@@ -44,7 +43,6 @@ class RevokeGrants(Command, frozen=True, tag=91):
 
     action = "revoke_grants"
     level = 4
-    may_take_rights = False
 
     who: str
     """For links and sign-ins, an id, a person or a name. "" means all of them."""
@@ -68,7 +66,6 @@ class AddPeerByGrant(Command, frozen=True, tag=92):
 
     action = "add_peer_by_grant"
     level = 4
-    may_take_rights = False
 
     by: str
     addition: AddTunnelPeerV4
@@ -91,7 +88,6 @@ class ChangePeerByGrant(Command, frozen=True, tag=93):
 
     action = "change_peer_by_grant"
     level = 4
-    may_take_rights = True
 
     by: str
     change: PeerChange
@@ -114,7 +110,6 @@ class RenewDevices(Command, frozen=True, tag=94):
 
     action = "renew_devices"
     level = 4
-    may_take_rights = True
 
     by: str
     public_keys: tuple[str, ...]

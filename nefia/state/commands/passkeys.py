@@ -18,7 +18,6 @@ class AddPasskey(Command, frozen=True, tag=150):
 
     action = "add_passkey"
     level = 5
-    may_take_rights = False
 
     enrolled: Passkey
     sign_in: AddGrant
@@ -33,7 +32,6 @@ class UsePasskey(Command, frozen=True, tag=151):
 
     action = "use_passkey"
     level = 5
-    may_take_rights = False
 
     sign_in: AddGrant
     challenged_ms: int
@@ -51,7 +49,6 @@ class RevokePasskeys(Command, frozen=True, tag=152):
 
     action = "revoke_passkeys"
     level = 5
-    may_take_rights = False
 
     who: str
     """The id of one passkey, or the id or name of a person whose passkeys are all deleted."""

@@ -25,7 +25,6 @@ class ChangePerson(Command, frozen=True, tag=100):
 
     action = "change_person"
     level = 5
-    may_take_rights = True
     may_differ = frozenset({"name"})
 
     identity: Identity
@@ -62,7 +61,6 @@ class VouchForPerson(Command, frozen=True, tag=101):
 
     action = "vouch_for_person"
     level = 5
-    may_take_rights = True
 
     identity: Identity
     name: str
@@ -85,7 +83,6 @@ class AssignDevice(Command, frozen=True, tag=102):
 
     action = "assign_device"
     level = 5
-    may_take_rights = True
     may_differ = frozenset({"copies_nothing", "placeholder_key", "sealed_key", "drops_owner"})
 
     service: str

@@ -18,7 +18,6 @@ class StoreSecret(Command, frozen=True, tag=110):
 
     action = "store_secret"
     level = 5
-    may_take_rights = False
 
     name: str
     sealed: bytes
@@ -40,7 +39,6 @@ class Reseal(Command, frozen=True, tag=200):
 
     action = "reseal"
     level = 6
-    may_take_rights = False
 
     service: str
     """The tunnel whose preshared keys these are. Each seal's name is then a peer's public key.

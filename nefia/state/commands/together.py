@@ -33,7 +33,6 @@ class ChangeTogether(Command, frozen=True, tag=103):
 
     action = "change_together"
     level = 11
-    may_take_rights = True
     may_differ = frozenset({"steps", "events", "answer"})
 
     asked: str
@@ -65,7 +64,6 @@ class ChangeWithHistory(Command, frozen=True, tag=105):
 
     action = "change_with_history"
     level = 11
-    may_take_rights = True
     may_differ = frozenset({"events"})
 
     changes: tuple[ChangeOfAccess, ...]

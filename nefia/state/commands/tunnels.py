@@ -46,7 +46,6 @@ class AddTunnelPeer(Command, frozen=True, tag=30):
 
     action = "tunnel_add"
     level = 2
-    may_take_rights = True
     may_differ = frozenset({"networks", "reserved"})
 
     service: str
@@ -78,7 +77,6 @@ class RemoveTunnelPeer(Command, frozen=True, tag=31):
 
     action = "tunnel_remove"
     level = 2
-    may_take_rights = False
     may_differ = frozenset({"name", "allowed_ips"})
 
     service: str
@@ -95,7 +93,6 @@ class RestoreTunnelPeers(Command, frozen=True, tag=32):
 
     action = "restore_tunnel_peers"
     level = 2
-    may_take_rights = False
     may_differ = frozenset({"peers"})
 
     restore_id: str
@@ -142,7 +139,6 @@ class SetKeyDisabled(Command, frozen=True, tag=36):
 
     action = "tunnel_disable"
     level = 3
-    may_take_rights = False
 
     public_key: str
     is_disabled: bool
@@ -156,7 +152,6 @@ class RecordSightings(Command, frozen=True, tag=37):
 
     action = "record_sightings"
     level = 3
-    may_take_rights = False
     may_differ = frozenset({"sightings"})
 
     sightings: tuple[PeerSighting, ...]
@@ -182,7 +177,6 @@ class RecordFiles(Command, frozen=True, tag=130):
 
     action = "record_files"
     level = 5
-    may_take_rights = False
     may_differ = frozenset({"files"})
 
     files: tuple[IssuedFile, ...]
@@ -284,7 +278,6 @@ class RestoreRecords(Command, frozen=True, tag=75):
 
     action = "restore_records"
     level = 5
-    may_take_rights = False
     may_differ = frozenset({"encoded"})
 
     restore_id: str
@@ -327,7 +320,6 @@ class RotateTunnelKey(Command, frozen=True, tag=73):
 
     action = "tunnel_rotate"
     level = 4
-    may_take_rights = False
     may_differ = frozenset({"old_key", "sealed_key", "in_file"})
 
     service: str
@@ -352,7 +344,6 @@ class SetTunnelDefaults(Command, frozen=True, tag=74):
 
     action = "tunnel_defaults"
     level = 4
-    may_take_rights = False
 
     service: str
     client: ClientSettings = ClientSettings()
@@ -371,7 +362,6 @@ class AllowAccess(Command, frozen=True, tag=80):
 
     action = "tunnel_access_allow"
     level = 4
-    may_take_rights = True
 
     service: str
     group: str = ""
@@ -393,7 +383,6 @@ class RevokeAccess(Command, frozen=True, tag=81):
 
     action = "tunnel_access_revoke"
     level = 4
-    may_take_rights = True
 
     service: str
     group: str
@@ -410,7 +399,6 @@ class EndAccess(Command, frozen=True, tag=82):
 
     action = "tunnel_access_off"
     level = 4
-    may_take_rights = False
 
     service: str
 
@@ -423,7 +411,6 @@ class SetAccess(Command, frozen=True, tag=83):
 
     action = "tunnel_access_set"
     level = 8
-    may_take_rights = True
     may_differ = frozenset({"policy", "replaces", "source", "file_id", "saved_at", "closes"})
 
     service: str
@@ -459,7 +446,6 @@ class RecordClaimMapping(Command, frozen=True, tag=104):
 
     action = "record_claim_mapping"
     level = 11
-    may_take_rights = False
 
     mapping: ClaimMapping
 

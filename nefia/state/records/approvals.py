@@ -37,13 +37,10 @@ class DeviceLifetime(TunnelRecord, frozen=True):
     """The portal's `lifetime` as a leader saw it last.
 
     If the configuration has 7 days and this record has 30, the leader shortens the devices'
-    expiries. A restore brings back the old record together with the old expiries, so the leader
-    shortens them again.
+    expiries.
     """
 
-    stored = Stored(
-        "device_lifetime", type_byte=111, level=8, key=TUNNEL, restore=Restore.PREFER_SAVED
-    )
+    stored = Stored("device_lifetime", type_byte=111, level=8, key=TUNNEL, restore=Restore.FILL)
 
     service: str
     lifetime_ms: int

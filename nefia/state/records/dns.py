@@ -35,15 +35,9 @@ class NamedAddresses(Value, frozen=True, order=True):
 
 
 class TunnelDns(TunnelRecord, frozen=True):
-    """The settings of the name server on the hub of the tunnel `service`, while it is on.
+    """The settings of the name server on the hub of the tunnel `service`, while it is on."""
 
-    A restore never switches the server off. Devices whose WireGuard files name the hub as their DNS
-    server could then resolve nothing.
-    """
-
-    stored = Stored(
-        "tunnel_dns", type_byte=18, level=8, key=("service",), restore=Restore.PREFER_SAVED
-    )
+    stored = Stored("tunnel_dns", type_byte=18, level=8, key=("service",), restore=Restore.FILL)
 
     service: str
     address: str

@@ -42,7 +42,7 @@ class GrantKind(StrEnum):
 class Grant(TunnelRecord, frozen=True):
     """What the holder of a secret may do in the portal of the tunnel `service`."""
 
-    stored = Stored("grant", type_byte=20, level=4, key=("hash",), restore=Restore.VOID)
+    stored = Stored("grant", type_byte=20, level=4, key=("hash",), restore=Restore.LOCAL)
 
     hash: str
     """The SHA-256 of the secret, in hex. With 128 random bits, it needs no salt."""

@@ -17,7 +17,7 @@ MAX_CHECKSUMS_BYTES = 64
 
 
 class IssuedFile(TunnelRecord, frozen=True):
-    """One peer's file. A restore keeps the record, since the device keeps its file too."""
+    """One peer's file."""
 
     stored = Stored(
         "issued_file", type_byte=60, level=5, key=("service", "public_key"), restore=Restore.KEEP

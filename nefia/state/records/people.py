@@ -21,7 +21,7 @@ class Person(TunnelRecord, frozen=True):
     """
 
     stored = Stored(
-        "person", type_byte=30, level=5, key=("issuer", "subject"), restore=Restore.PREFER_SAVED
+        "person", type_byte=30, level=5, key=("issuer", "subject"), restore=Restore.FILL
     )
 
     issuer: str

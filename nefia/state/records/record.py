@@ -46,10 +46,9 @@ class Restore(Enum):
 
     REPLACE = auto()
     """The saved records replace all present ones."""
-    PREFER_SAVED = auto()
-    """The two sets are merged. If both have a key, the saved record wins."""
-    PREFER_PRESENT = auto()
-    """The two sets are merged. If both have a key, the present record wins."""
+    FILL = auto()
+    """Like `KEEP`, unless the restore fills the VPN of a cluster that has never had a peer. The
+    saved records are then added. If both have a key, the present record wins."""
     KEEP = auto()
     """The present records stay, and the saved ones are ignored."""
     LOCAL = auto()
@@ -59,7 +58,7 @@ class Restore(Enum):
 
     @property
     def takes_saved(self) -> bool:
-        return self in (Restore.REPLACE, Restore.PREFER_SAVED, Restore.PREFER_PRESENT)
+        return self in (Restore.REPLACE, Restore.FILL)
 
     @property
     def outlives_cluster(self) -> bool:
@@ -70,7 +69,8 @@ class Restore(Enum):
 
 @frozen
 class Stored:
-    """How the records of one class are stored. None of it may change after a release."""
+    """How the records of one class are stored. Only `restore` may change after a release, and
+    only with a new feature level."""
 
     kind: str
     """Their name in a snapshot's metadata."""

@@ -9,14 +9,9 @@ MAX_SEALED_BYTES = 65 * 1024
 
 
 class SealedSecret(TunnelRecord, frozen=True):
-    """A value that `hub.vault` has encrypted, such as a refresh token.
+    """A value that `hub.vault` has encrypted, such as a refresh token."""
 
-    A restore prefers the present value, because the snapshot's older value may have been used up.
-    """
-
-    stored = Stored(
-        "sealed_secret", type_byte=40, level=5, key=("name",), restore=Restore.PREFER_PRESENT
-    )
+    stored = Stored("sealed_secret", type_byte=40, level=5, key=("name",), restore=Restore.FILL)
 
     name: str
     sealed: bytes

@@ -53,7 +53,7 @@ class TunnelPeer(TunnelRecord, frozen=True):
     the peer has expired or was removed.
     """
 
-    stored = Stored("tunnel_peer", type_byte=9, level=2, key=PEER, restore=Restore.REPLACE)
+    stored = Stored("tunnel_peer", type_byte=9, level=2, key=PEER, restore=Restore.FILL)
 
     service: str
     name: str
@@ -68,8 +68,8 @@ class TunnelPeer(TunnelRecord, frozen=True):
     """0 means never."""
     is_removed: bool = False
     is_undone: bool = False
-    """True if restoring an earlier snapshot undid the peer. The record then only keeps its
-    addresses from being assigned again, and its profile has its `LastRights`."""
+    """True if a restore below feature level 12 went back to before the peer was added. The record
+    only keeps its addresses from being assigned again, and its profile has its `LastRights`."""
 
     def check(self, level: int = 3) -> None:
         tunnel_validation.check_peer(self, level)
@@ -97,7 +97,7 @@ class DisabledKey(TunnelRecord, frozen=True):
     """A key that no tunnel admits, whether its peer is in a file or in the state."""
 
     stored = Stored(
-        "disabled_key", type_byte=10, level=3, key=("public_key",), restore=Restore.PREFER_PRESENT
+        "disabled_key", type_byte=10, level=3, key=("public_key",), restore=Restore.FILL
     )
 
     public_key: str
@@ -174,8 +174,8 @@ class Identity(Value, frozen=True):
 class LastRights(Value, frozen=True):
     """The rights that a peer had when a restore undid it. The fields are named as in its records.
 
-    They give no access, and make the peer nobody's device. They wait for a restore that brings the
-    peer back, whose snapshot may be from before they were restricted.
+    They give no access, and make the peer nobody's device. They keep `nefia tunnel import` from
+    admitting the key again without them.
     """
 
     expires_ms: int
@@ -197,7 +197,7 @@ class LastRights(Value, frozen=True):
 class PeerProfile(TunnelRecord, frozen=True):
     """What is known about the `TunnelPeer` with this service and key, beyond what wg needs."""
 
-    stored = Stored("peer_profile", type_byte=14, level=4, key=PEER, restore=Restore.REPLACE)
+    stored = Stored("peer_profile", type_byte=14, level=4, key=PEER, restore=Restore.FILL)
 
     service: str
     public_key: str
@@ -236,7 +236,7 @@ class PeerProfile(TunnelRecord, frozen=True):
 class TunnelDefaults(TunnelRecord, frozen=True):
     """What applies to the peers of the tunnel `service`, unless they have their own settings."""
 
-    stored = Stored("tunnel_defaults", type_byte=15, level=4, key=TUNNEL, restore=Restore.REPLACE)
+    stored = Stored("tunnel_defaults", type_byte=15, level=4, key=TUNNEL, restore=Restore.FILL)
 
     service: str
     client: ClientSettings = ClientSettings()
@@ -258,9 +258,7 @@ class TunnelDefaults(TunnelRecord, frozen=True):
 class TunnelAccess(TunnelRecord, frozen=True):
     """The peers of the tunnel `service` may reach nothing but what this record allows."""
 
-    stored = Stored(
-        "tunnel_access", type_byte=16, level=4, key=TUNNEL, restore=Restore.PREFER_SAVED
-    )
+    stored = Stored("tunnel_access", type_byte=16, level=4, key=TUNNEL, restore=Restore.FILL)
 
     service: str
     default: str = access.NONE
@@ -314,9 +312,7 @@ class UnusedNames(TunnelRecord, frozen=True):
     They cannot be in a `TunnelAccess`, because the existence of that record restricts the tunnel.
     """
 
-    stored = Stored(
-        "unused_names", type_byte=17, level=8, key=TUNNEL, restore=Restore.PREFER_PRESENT
-    )
+    stored = Stored("unused_names", type_byte=17, level=8, key=TUNNEL, restore=Restore.FILL)
 
     service: str
     names: tuple[NamedNetworks, ...]
@@ -333,8 +329,7 @@ class UnusedNames(TunnelRecord, frozen=True):
 class PolicyBase(TunnelRecord, frozen=True):
     """The access policy that a file has last given the tunnel `service`.
 
-    Whatever differs from it now was changed in another way, so the file has not seen it. A restore
-    keeps the record, and is such a change.
+    Whatever differs from it now was changed in another way, so the file has not seen it.
     """
 
     stored = Stored("policy_base", type_byte=19, level=11, key=TUNNEL, restore=Restore.KEEP)

@@ -1,7 +1,7 @@
 """The access rules of tunnels. They need feature level 4.
 
 A tunnel is restricted for as long as it has a record, even one without rules. Only switching the
-rules off deletes the record, so neither revoking the last rule nor a restore opens a tunnel.
+rules off deletes the record, so revoking the last rule does not open a tunnel.
 """
 
 from __future__ import annotations

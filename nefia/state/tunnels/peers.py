@@ -1,7 +1,7 @@
 """The replicated peers of all tunnels, with their addresses, disabled keys and last endpoints.
 
 A peer can also be listed in the tunnel's WireGuard file. A record overrides the file. A peer is
-*undone* if a restore has gone back to before it was added; its record then reserves its addresses.
+*undone* if a restore of an older release has dropped it; its record then reserves its addresses.
 
 A peer's record is never deleted. That keeps out a removed key that a file still lists, and keeps an
 address from being assigned twice, unless the leader offers it for reuse. No two active peers of a
@@ -51,7 +51,6 @@ from nefia.state.records import (
     PeerState,
     Person,
     Refusal,
-    Restore,
     TimeOutcome,
     TunnelOutcome,
     TunnelPeer,
@@ -62,7 +61,7 @@ from nefia.state.tunnels import group_sources, ungrouped
 from nefia.state.tunnels.access import Access
 from nefia.state.tunnels.connection_log import ConnectionLog, entry_for
 from nefia.state.tunnels.grants import Grants
-from nefia.state.tunnels.profiles import Profiles, changed_profile, last_rights_of
+from nefia.state.tunnels.profiles import Profiles, changed_profile
 from nefia.state.tunnels.rule import person_of, terms
 from nefia.state.tunnels.validation import (
     MAX_ALL_KEYS,
@@ -161,7 +160,7 @@ class Tunnels:
                 self._tables.setdefault(kind, KeyedTable(kind))
         self.people = self.of(Person)
         indexed: dict[type, Callable[[Any], None]] = {
-            TunnelPeer: self._put,
+            TunnelPeer: self.put,
             Grant: self.grants.put,
             Person: self.put_person,
             PeerProfile: self.profiles.put,
@@ -183,20 +182,13 @@ class Tunnels:
         kinds = {kind.stored.kind: table.records for kind, table in self._tables.items()}
         return ((kind, table[at]) for kind, table in kinds.items() for at in sorted(table))
 
-    def _under(self, *rules: Restore) -> list[TunnelRecord]:
-        """Return the records whose classes have one of these rules, in no order.
-
-        The connection log is left out. A restore takes it over whole, since it is large.
-        """
-        tables = [table for kind, table in self._tables.items() if kind.stored.restore in rules]
-        tables = [table for table in tables if table is not self.connection_log.table]
-        return [record for table in tables for record in table.records.values()]
-
     def void_after_recovery(self) -> None:
         """Delete the records that do not outlive their cluster."""
-        for record in self._under(*(rule for rule in Restore if not rule.outlives_cluster)):
-            owner = self.grants if type(record) is Grant else self.of(type(record))
-            owner.remove(record.stored.key_of(record))
+        for kind, table in self._tables.items():
+            if not kind.stored.restore.outlives_cluster:
+                owner = self.grants if kind is Grant else table
+                for key in [*table.records]:
+                    owner.remove(key)
 
     def end_access_from(self, node_id: str) -> None:
         """Delete the grants and passkeys whose origin is this member. Its peers stay."""
@@ -207,7 +199,7 @@ class Tunnels:
             passkeys.remove(passkey.id)
 
     def set_sealed_key(self, peer: TunnelPeer, sealed_key: bytes) -> None:
-        self._put(replace(peer, sealed_key=sealed_key))
+        self.put(replace(peer, sealed_key=sealed_key))
 
     def add(self, command: AddTunnelPeer, now: int) -> Outcome:
         try:
@@ -243,7 +235,7 @@ class Tunnels:
         with self.keeping_from_default(profile.identity):
             if isinstance(command, AddTunnelPeerV4):
                 self.profiles.put(profile)
-            self._put(peer)
+            self.put(peer)
         return TunnelOutcome(peer, (peer, profile) != (former, before))
 
     def _profile_after(
@@ -370,7 +362,7 @@ class Tunnels:
             self._require_no_conflict(renewed, now)
         except Conflict:
             return
-        self._put(renewed)
+        self.put(renewed)
 
     def rotate(self, command: RotateTunnelKey, now: int) -> Outcome:
         try:
@@ -402,8 +394,8 @@ class Tunnels:
         self.profiles.retire(service, old_key, now)
         self.connection_log.pass_on(service, old_key, key)
         self.grants.end_replacement(service, old_key)
-        self._put(TunnelPeer(service, old.name, old_key, (), is_removed=True))
-        self._put(peer)
+        self.put(TunnelPeer(service, old.name, old_key, (), is_removed=True))
+        self.put(peer)
         return TunnelOutcome(peer, changed=True)
 
     def set_defaults(self, command: SetTunnelDefaults, now: int) -> Outcome:
@@ -429,7 +421,7 @@ class Tunnels:
         if command.level >= 4 and peer != former:
             self.profiles.retire(peer.service, peer.public_key, now)
         self.grants.end_replacement(peer.service, peer.public_key)
-        self._put(peer)
+        self.put(peer)
         return TunnelOutcome(peer, peer != former)
 
     def set_disabled(self, command: SetKeyDisabled, _: int) -> Outcome:
@@ -481,41 +473,6 @@ class Tunnels:
         entry = entry_for(sighting, self.table.records.get(place), person, now)
         self.connection_log.add(entry, now, is_first=is_first)
 
-    def replaced_by(self, records: Iterable[TunnelRecord], level: int = 2, now: int = 0) -> Tunnels:
-        """Return the state that results from restoring a snapshot with these records.
-
-        Each class follows its `Restore` rule. Besides, peers that were removed since then stay so,
-        and addresses that were assigned since then stay reserved, as far as the limits allow.
-        """
-        present = self.table.records
-        removed = [each for each in present.values() if each.is_removed]
-        kept = (*removed, *self._under(Restore.PREFER_PRESENT, Restore.KEEP, Restore.LOCAL))
-        profiles = [self.profiles.of(each.service, each.public_key) for each in removed]
-        merged = [*self._under(Restore.PREFER_SAVED), *records, *kept, *profiles]
-        new = Tunnels(merged, self.connection_log)
-        for place in sorted(present):
-            of = present[place]
-            has_room = all(count + _counted(of) <= most for count, most, _ in new.usage(level))
-            if place not in new.table.records and has_room:
-                new._put(
-                    TunnelPeer(of.service, of.name, of.public_key, of.allowed_ips, is_undone=True)
-                )
-                if level >= 4:
-                    undone_ms = (of.is_undone and self.profiles.of(*place).removed_ms) or now
-                    new.profiles.put(PeerProfile(of.service, of.public_key, removed_ms=undone_ms))
-        return new
-
-    def keep_last_rights(self, former: Tunnels) -> None:
-        """Give each undone peer the rights that it had in `former`, the state before a restore."""
-        for place, peer in former.table.records.items():
-            restored = self.table.records.get(place)
-            if restored is None or not restored.is_undone:
-                continue
-            profile = former.profiles.of(*place)
-            rights = profile.last_rights if peer.is_undone else last_rights_of(peer, profile)
-            if rights:
-                self.profiles.put(replace(self.profiles.of(*place), last_rights=rights))
-
     @property
     def footprint_bytes(self) -> int:
         """What the peers count against the state limit, removed ones too."""
@@ -554,7 +511,7 @@ class Tunnels:
         if len(self.table.records) + more > most:
             raise TooLarge(f"The tunnels may have {most} peers together, removed ones too.")
 
-    def _put(self, peer: TunnelPeer) -> None:
+    def put(self, peer: TunnelPeer) -> None:
         place = peer.service, peer.public_key
         former = self.table.records.get(place)
         if former is not None:

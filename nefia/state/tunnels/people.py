@@ -1,7 +1,6 @@
 """Stores what administrators and the provider decide about people. `rule` says what follows.
 
-Even a deleted person keeps a record, since a restore could otherwise bring back a leaver's devices
-unbound, and a sign-in the leaver.
+Even a deleted person keeps a record, since a sign-in could otherwise bring back a leaver.
 """
 
 from __future__ import annotations
@@ -108,7 +107,7 @@ class People:
         return TimeOutcome()
 
     def _remove_devices(self, identity: Identity, now: int) -> None:
-        """This includes those that a restore has undone, since another could bring them back."""
+        """This includes those that a restore of an older release has undone."""
         peers = self.tunnels.table.records
         undone = [peers[place] for place in self.tunnels.profiles.undone_of(identity)]
         for peer in [*self.devices(identity), *undone]:

@@ -1,7 +1,7 @@
 """The one rule for who has access. `docs/guides/people.md` states it in words.
 
 Nothing that is decided about a person is copied to their devices or secrets. Whoever needs to know
-asks these functions, so a device that is added, rotated or restored later is bound like the others.
+asks these functions, so a device that is added or rotated later is bound like the others.
 Log entries ask them too, so a change needs a new feature level.
 """
 

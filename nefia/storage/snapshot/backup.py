@@ -23,14 +23,12 @@ from nefia.state.consistency import checked
 from nefia.state.limits import MAX_UTC_MS
 from nefia.state.records import (
     Counters,
-    DisabledKey,
     Event,
-    PeerProfile,
     PeerState,
-    Person,
     Task,
     TunnelAccess,
     TunnelPeer,
+    UnusedNames,
 )
 from nefia.storage import files
 from nefia.storage.snapshot.file_store import DATA_FILE, METADATA_FILE, SNAPSHOTS_DIRECTORY
@@ -57,8 +55,7 @@ class Summary:
     """The UTC time of the state's last change, or 0 if the state has no history."""
     last_token: int
     peers: tuple[TunnelPeer, ...]
-    rights: tuple[PeerProfile | TunnelAccess | Person, ...] = ()
-    disabled: tuple[DisabledKey, ...] = ()
+    policies: tuple[TunnelAccess | UnusedNames, ...] = ()
 
     @property
     def date(self) -> str:
@@ -148,8 +145,7 @@ def replacing(target: Path, parts: Iterable[bytes]) -> Iterator[Path]:
 def summarize(source: Path | bytes) -> Summary:
     """Read and check a whole snapshot, as `opened` finds it. Raises the errors of `save`."""
     peers, last_token, utc_ms = [], 0, 0
-    rights: list[PeerProfile | TunnelAccess | Person] = []
-    disabled = []
+    policies: list[TunnelAccess | UnusedNames] = []
     with opened(source) as (info, records):
         for _, record in records:
             if type(record) is Task:  # Most records are, and `match` is slow.
@@ -161,18 +157,14 @@ def summarize(source: Path | bytes) -> Summary:
                     utc_ms = record.utc_ms - record.time_ms + info.described.cluster_ms
                 case TunnelPeer():
                     peers.append(record)
-                case PeerProfile() | TunnelAccess() | Person():
-                    rights.append(record)
-                case DisabledKey():
-                    disabled.append(record)
+                case TunnelAccess() | UnusedNames():
+                    policies.append(record)
     with _metadata_file(source) as file:
         saved_ms = json.loads(file.readline()).get("saved_ms")
     is_time = isinstance(saved_ms, int) and 0 < saved_ms <= MAX_UTC_MS
     changed_ms = utc_ms if 0 < utc_ms <= MAX_UTC_MS else 0
     dated_ms = saved_ms if is_time else changed_ms
-    return Summary(
-        info, dated_ms, changed_ms, last_token, tuple(peers), tuple(rights), tuple(disabled)
-    )
+    return Summary(info, dated_ms, changed_ms, last_token, tuple(peers), tuple(policies))
 
 
 @contextmanager

@@ -9,7 +9,6 @@ a device must have asked for that, and announced it. Leaders crash in the middle
 from __future__ import annotations
 
 from contextlib import contextmanager
-from copy import deepcopy
 from itertools import count
 from math import inf
 from random import Random
@@ -148,8 +147,6 @@ class Company:
         self.people |= {name: Human(Identity.local(name)) for name in (GUEST, HELP_DESK)}
         self.devices: dict[str, Device] = {}
         self.removed, self.disabled = set(), set()
-        self.dropped: dict[str, Device] = {}
-        """The devices that a restore has dropped. They come back with their last rights."""
         self.rules = {*zip(GROUPS, TARGETS, strict=True)}
         self.closed_last: set[tuple[str, str]] = set()
         """The rules for payroll before the last change that took it from a group."""
@@ -210,12 +207,11 @@ class Company:
         self.answers.clear()
         self.has_crashed = False
         await step(name)
-        if step not in (self.push, self.roll_back, self.restore):
+        if step not in (self.push, self.roll_back):
             self.lose_default(self.overlooked() - overlooked)
         if step.__name__ in ASKING_FOR_NOTHING:
             assert self.keys_with_payroll() <= keys_before, f"{step.__name__} opens payroll"
-        # The command that restores a snapshot has a preview of its own.
-        if step == self.restore or all(each in before for each in self.with_payroll()):
+        if all(each in before for each in self.with_payroll()):
             return
         if self.has_crashed and step in (self.change_rule, self.apply_file, self.apply_old_file):
             return  # A change of the rules names its target itself. Its events follow its commit.
@@ -541,7 +537,6 @@ class Company:
             self.people[name].is_suspended = True
             self.revoke(name, self.sign_ins + self.open_links)
             if verb == "remove":
-                self.revoke_dropped(name)
                 for key in self.devices_of(name):
                     self.retire(key)
 
@@ -633,16 +628,10 @@ class Company:
             return
         who = self.people[name].identity.id
         await self.through_crash("person_delete", who=who)
-        self.revoke_dropped(name)
         await self.sign_in(name)
         await self.check()
         await self.office.ask("person_resume", who=who)
         await self.office.ask("person_suspend", who=who)
-
-    def revoke_dropped(self, name: str) -> None:
-        for key in [key for key, each in self.dropped.items() if each.owner == name]:
-            self.devices[key] = self.dropped.pop(key)
-            self.retire(key)
 
     def one_device(self) -> list[tuple[str, Device]]:
         return self.random.sample([*self.devices.items()], min(1, len(self.devices)))
@@ -867,33 +856,12 @@ class Company:
             self.office.portal = self.configurations.pop()
 
     async def save(self, _: str) -> None:
-        self.snapshots.append((save(self.office), deepcopy(self.devices)))
+        self.snapshots.append(save(self.office))
 
     async def restore(self, _: str) -> None:
-        """Devices that are newer than the snapshot go, unless the tunnel's file has them."""
-        records, saved = self.random.choice([*self.snapshots, *self.snapshots[-2:]])
-        await restore(self.office, records)
+        """It changes nothing in the ledger."""
+        await restore(self.office, self.random.choice(self.snapshots))
         await self.office.ask("person_list")
-        present = self.dropped | self.devices
-        self.devices = {key: each for key, each in present.items() if key == PRINTER}
-        for key, then in deepcopy(saved).items():
-            if key not in self.removed:
-                device = self.devices[key] = present.get(key, then)
-                self.set_routed(device, is_routed=then.is_routed)
-                device.end = min(device.end, then.end)
-        self.dropped = {key: each for key, each in present.items() if key not in self.devices}
-        for name in self.people:
-            self.revoke(name, self.sign_ins + self.open_links)
-        await self.clear_restored_labels()
-
-    async def clear_restored_labels(self) -> None:
-        """A restore brings back the label of a device that has gone to nobody since.
-
-        The ledger knows no labels, whose refusals are the subject of `test_owner_labels`.
-        """
-        for key, device in self.devices.items():
-            if device.owner is None and (await self.office.peer(key))["owner"]:
-                await self.office.tunnel("set", name=key, unset=["owner"], keep_key=True)
 
     async def fail_over(self, _: str) -> None:
         if len(self.office.cluster.up) > 1:

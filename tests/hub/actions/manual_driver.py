@@ -509,12 +509,10 @@ class Driver:
         await trio.sleep(seconds)
 
     async def do_save(self, slot) -> None:
-        self.snapshots[slot] = save(self.office), deepcopy(self.model)
+        self.snapshots[slot] = save(self.office)
 
     async def do_restore(self, slot) -> None:
         if slot not in self.snapshots:
             raise Declined("nothing was saved")
-        records, model = self.snapshots[slot]
-        async with self._strictly(lambda present: present.restore(model)):
-            await restore(self.office, records)
-        self.browser = None
+        async with self._strictly(lambda _: None):
+            await restore(self.office, self.snapshots[slot])

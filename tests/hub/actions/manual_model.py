@@ -10,7 +10,6 @@ Each public method is something that an administrator, a visitor or the provider
 
 from __future__ import annotations
 
-from copy import deepcopy
 from functools import wraps
 from math import inf
 
@@ -124,8 +123,6 @@ class Model:
     """By the name of their device."""
     disabled_keys: set[str] = Factory(set)
     revoked_keys: set[str] = Factory(set)
-    dropped: dict[str, Device] = Factory(dict)
-    """By key, the devices that a restore has undone, as they were last."""
 
     # "The rule" in docs/guides/people.md
 
@@ -228,7 +225,6 @@ class Model:
         self.suspend(who)
         for name in self._devices_of(who):
             self.remove(name)
-        self.revoked_keys.update(key for key, it in self.dropped.items() if it.person == who)
 
     # The provider
 
@@ -409,20 +405,3 @@ class Model:
             del self.links[name]
 
     # "Rights" in docs/design/backup-contents.md
-
-    def restore(self, snapshot: Model) -> None:
-        present = {device.key: device for device in self.devices.values()}
-        self.dropped |= present
-        self.devices = {}
-        for name, saved in deepcopy(snapshot.devices).items():
-            if saved.key in self.revoked_keys:
-                continue
-            device = self.devices[name] = self.dropped.pop(saved.key, saved)
-            if saved.key not in present and saved.key in snapshot.disabled_keys:
-                self.disabled_keys.add(saved.key)
-            if saved.end < device.end:
-                device.end = saved.end
-            self._route(name, saved.is_routed)
-        self.links.clear()
-        for person in self.people.values():
-            person.is_signed_in = False

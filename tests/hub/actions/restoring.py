@@ -11,10 +11,11 @@ import trio
 from nefia.hub.actions.rule_admin import RuleAdmin
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.peers.admission import admit
+from nefia.state.records import unless_refused
 from nefia.state.restore import encode_step, steps
-from nefia.state.tunnels.rights import decode_rights
 from tests.hub.actions.office import Office
 from tests.node.recovering import restore_n1
+from tests.state import old_restore
 
 
 @pytest.fixture(autouse=True)
@@ -38,13 +39,10 @@ def save(office: Office) -> list:
     return [*office.cluster.up[office.cluster.leader].machine.snapshot_records()]
 
 
-async def begin_restore(office: Office, saved: list):
+async def begin_restore(office: Office, saved: list, vpn: str = "keep"):
     """Do what the command does, and return a function that sends the last step."""
-    records, cursor, name = [], "0", f"r{next(_restores)}"
-    while cursor:
-        page = await office.ask("snapshot_rights", cursor=cursor)
-        records, cursor = records + page["records"], page["cursor"]
-    *parts, last = map(encode_step, steps(name, saved, 1, decode_rights(records)))
+    name = f"r{next(_restores)}"
+    *parts, last = map(encode_step, steps(name, saved, 1, vpn))
     for part in parts:
         await office.ask("snapshot_restore", step=part)
 
@@ -55,8 +53,16 @@ async def begin_restore(office: Office, saved: list):
     return finish
 
 
-async def restore(office: Office, saved: list) -> None:
-    await (await begin_restore(office, saved))()
+async def restore(office: Office, saved: list, vpn: str = "keep") -> None:
+    await (await begin_restore(office, saved, vpn))()
+
+
+async def restore_as_0_10(office: Office, saved: list) -> None:
+    """Commit the entries of that release's restore, which undoes the peers that `saved` lacks."""
+    replica = office.cluster.up[await office.cluster.new_leader()].node.replica
+    for step in old_restore.steps(f"r{next(_restores)}", saved, 1, level=11):
+        unless_refused(await replica.change(step))
+    await trio.sleep(3)
 
 
 def access(office: Office) -> dict[str, tuple[set[str], float]]:

@@ -180,15 +180,13 @@ async def test_a_new_group_is_told_of_what_others_are_kept_from(office):
     assert narrower["effect"]["guarded"] == []
 
 
-async def test_an_old_policy_opens_a_moved_server_as_apply_says(office):
+async def test_an_old_policy_announces_the_moved_server_that_it_opens(office):
     old = POLICY | {"expectations": []}
     names = POLICY["names"] | {"payroll": ["10.99.0.21/32"]}
     await office.tunnel("access_apply", policy=ONLY_FINANCE | {"names": names})
-    found = await office.tunnel("access_openings", policy=old)
-    of_staff = [each["what"]["text"] for each in found["guarded"] if each["group"] == "staff"]
+    effect = (await office.tunnel("access_apply", policy=old, dry_run=True))["effect"]
+    of_staff = [each["what"]["text"] for each in effect["guarded"] if each["group"] == "staff"]
     assert of_staff == ["10.99.0.21 (until now payroll)"]
-    applied = await office.tunnel("access_apply", policy=old, dry_run=True)
-    assert found["guarded"] == applied["effect"]["guarded"]
 
 
 async def test_an_effect_has_each_warning_with_its_remedy_apart(office):

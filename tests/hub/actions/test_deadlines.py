@@ -361,10 +361,10 @@ async def test_a_lifetime_that_only_the_leader_has_cuts_nothing(three):
 
 
 @pytest.mark.release
-async def test_a_restore_from_before_a_cut_is_cut_again(office):
+async def test_a_restore_from_before_a_cut_needs_no_second_cut(office):
     await push_lifetime(office, hours=24)
     saved = save(office)
     await push_lifetime(office, hours=8)
     await restore(office, saved)
     await push_lifetime(office, hours=8)
-    assert sum("cut to 8h" in what for what, _ in await office.history()) == 2
+    assert sum("cut to 8h" in what for what, _ in await office.history()) == 1

@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-from base64 import b64decode
-
 import pytest
 import trio
 from msgspec.structs import replace
 
 from nefia.base.errors import Conflict, InvalidArgument
-from nefia.hub.actions import dns, lifetimes
+from nefia.hub.actions import dns
 from nefia.hub.dns.closed_groups import LOOK_SECONDS, ClosedGroups
 from nefia.hub.dns.memory import DnsMemory
 from nefia.hub.dns.resolvers import Readiness
 from nefia.hub.peers.peer_directory import FilePeers, PeerDirectory
-from nefia.state.codec import RECORDS
 from nefia.state.commands import RecordFiles, SetTunnelDns
-from nefia.state.differences import is_restored, restored
 from nefia.state.records import IssuedFile, TunnelDns
 from tests.hub.actions.dns_stubs import OLD
 from tests.hub.actions.dns_stubs import without_dnsmasq as without_dnsmasq
@@ -256,7 +252,7 @@ async def test_an_upstream_behind_a_device_that_expires_is_warned_of_beforehand(
     assert (await office.tunnel("dns"))["warnings"] == []
 
 
-async def test_a_restore_brings_settings_back_but_never_switches_it_off(three):
+async def test_a_restore_leaves_the_settings_as_they_are(three):
     office = three
     while_off = save(office)
     await office.tunnel("dns_on", upstreams=[OLD])
@@ -264,34 +260,28 @@ async def test_a_restore_brings_settings_back_but_never_switches_it_off(three):
     await office.tunnel("dns_on", upstreams=[NEW])
 
     await restore(office, while_off)
-    shown = await office.tunnel("dns")
-    assert shown["dns"]["upstreams"] == [NEW]
-    assert "New files do not name the hub" in shown["warnings"][0]
-
     await restore(office, while_on)
     await restore_alone(office.cluster)
-    assert (await office.tunnel("dns"))["dns"]["upstreams"] == [OLD]
+
+    shown = await office.tunnel("dns")
+    assert shown["dns"]["upstreams"] == [NEW]
+    assert not any("do not name the hub" in each for each in shown["warnings"])
 
 
-async def test_the_history_keeps_what_a_change_or_a_restore_replaces(office):
-    await trio.sleep(lifetimes.POLL_SECONDS + 1)  # The leader adds a record of its own by then.
+async def test_the_history_keeps_every_value_that_a_change_replaces(office):
     await office.tunnel("dns_on", upstreams=[OLD])
-    await office.tunnel("dns_name", name="payroll", addresses=["10.1.0.20"])
-    saved = save(office)
+    servers = {f"server-{number}": f"10.1.0.{number}" for number in range(1, 41)}
+    for name, address in servers.items():
+        await office.tunnel("dns_name", name=name, addresses=[address])
     await office.tunnel("dns_on", upstreams=[NEW])
-    await office.tunnel("dns_name", name="payroll", addresses=["10.1.0.21"])
-    page = await office.ask("snapshot_records")
-    present = [RECORDS.decode(b64decode(each)) for each in page["records"]]
-    previewed = restored(present, [record for _, record in saved if is_restored(record)])
+    await office.tunnel("dns_off")
 
-    await restore(office, saved)
-
-    assert {*previewed} == {record for _, record in save(office) if is_restored(record)}
-    details = [each["detail"] for each in (await office.ask("history"))["events"]]
-    change = f"its upstream name servers are {NEW} instead of {OLD}"
-    assert f"the DNS of wg0 is changed: {change}" in details
-    lost = f"upstreams: {NEW}; servers[payroll].addresses: 10.1.0.21"
-    assert f"before a restore, tunnel dns wg0 had {lost}" in details
+    events = (await office.ask("history", limit=1000))["events"]
+    settings = [it for each in events for it in each["data"].get("settings", ())]
+    assert f"upstreams: {NEW} (was {OLD})" in settings
+    assert f"upstreams: none (was {NEW})" in settings
+    for name, address in servers.items():
+        assert f"servers[{name}].addresses: none (was {address})" in settings
 
 
 @pytest.mark.parametrize(

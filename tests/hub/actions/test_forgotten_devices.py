@@ -6,7 +6,7 @@ import pytest
 
 from nefia.state.commands import AddTunnelPeerV4
 from tests.hub.actions.office import new_key
-from tests.hub.actions.restoring import access, restore, save
+from tests.hub.actions.restoring import access, restore_as_0_10, save
 
 pytestmark = pytest.mark.slow
 
@@ -60,7 +60,7 @@ async def test_an_import_after_a_restore_lifts_no_restriction(office, change, lo
     key = new_key()
     await office.tunnel("import", peers=old_file(key))
     await change(office)
-    await restore(office, before)
+    await restore_as_0_10(office, before)
 
     refused = (await office.tunnel("import", peers=old_file(key)))["refused"]
 

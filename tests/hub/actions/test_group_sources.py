@@ -84,7 +84,7 @@ async def test_a_device_takes_no_group_along(office):
     assert await group_of(office, laptop) == LOST
 
 
-async def test_a_restored_route_does_not_lead_to_the_default(office):
+async def test_a_restore_brings_back_no_route_that_would_cost_the_group(office):
     office.configure(groups=())
     laptop = await contractors_device(office)
     addresses = (await office.peer(laptop))["allowed_ips"]
@@ -94,7 +94,7 @@ async def test_a_restored_route_does_not_lead_to_the_default(office):
     office.configure()
     await office.recheck("bob", "contractor")
     await restore(office, saved)
-    assert await group_of(office, laptop) == LOST
+    assert await group_of(office, laptop) == "contractors"
 
 
 async def test_a_deleted_expiry_brings_back_the_lifetime(office):

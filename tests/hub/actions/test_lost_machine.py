@@ -150,7 +150,7 @@ async def test_a_new_key_opens_everything_before_and_after_it_is_sealed_again(th
     assert preshared_keys(three) == []
     assert not any(map((await vault_of(three)).get, secrets))
 
-    use_keys(three, NEW_KEY, HUB_KEY)
+    use_keys(three, NEW_KEY)  # A restore brings back nothing that the former key has sealed.
     await restore(three, saved)
     await assert_all_open()
 

@@ -5,26 +5,19 @@ from __future__ import annotations
 import pytest
 import trio
 from attrs import evolve
-from msgspec.structs import replace
 
 from nefia.api.hub.people import LOST
 from nefia.base.errors import Conflict, TooLarge
-from nefia.cli.snapshot_rights import differences
 from nefia.state.commands import AddGrant, ChangePerson
 from nefia.state.records import (
     Denial,
     Grant,
     GrantKind,
     Identity,
-    PeerProfile,
-    Person,
-    TunnelRecord,
 )
-from nefia.state.restore import encode_step, steps
 from nefia.state.tunnels.people import People
-from nefia.state.tunnels.rights import decode_rights
 from tests.hub.actions.office import ELSEWHERE, Visitor, new_key, refused, secret_in, states
-from tests.hub.actions.restoring import access, save
+from tests.hub.actions.restoring import access
 
 pytestmark = pytest.mark.slow
 
@@ -179,44 +172,6 @@ async def test_the_state_denies_what_was_checked_before_a_suspension(office):
     assert people.add_grant(AddGrant(late, 1000), 0) == Denial("suspended")
     resume = ChangePerson(late.holder, "eve", is_suspended=False, by=hashed)
     assert people.change(resume, 0) == Denial("signed_out")
-
-
-async def test_the_preview_takes_an_unrecorded_persons_group_from_their_devices(office):
-    async def preview():
-        present = decode_rights((await office.ask("snapshot_rights"))["records"])
-        return " ".join(each for each in differences(saved, present, 0) if "group" in each)
-
-    await (await office.sign_in("bob", "contractor")).add_device("phone")
-    records = (it for _, it in save(office) if isinstance(it, TunnelRecord))
-    saved = [  # As 0.3.0 has stored them.
-        replace(it, group="contractors") if isinstance(it, PeerProfile) else it
-        for it in records
-        if not isinstance(it, Person)
-    ]
-    await office.sign_in("newcomer")
-    assert not await preview()
-    await office.sign_in("bob")
-    assert "and has the group contractors in the snapshot" in await preview()
-
-
-async def test_a_restore_brings_back_old_rights_only_if_it_says_so(office):
-    async def send(name, **params):
-        for step in steps(name, saved, 1):
-            await office.ask("snapshot_restore", step=encode_step(step), **params)
-        await trio.sleep(3)
-
-    await (await office.sign_in("bob")).add_device("phone")
-    saved = save(office)
-    await send("unchanged")
-    await office.ask("person_suspend", who="bob")
-    present = decode_rights((await office.ask("snapshot_rights"))["records"])
-    [case] = differences([it for _, it in saved if isinstance(it, TunnelRecord)], present, 0)
-    assert case.endswith("is suspended now, and is not suspended in the snapshot.")
-    with pytest.raises(Conflict, match="would undo"):
-        await send("silent")
-    assert await states(office) == {"Bob": ("suspended", 1)}
-    await send("asked", old_rights=True)
-    assert await states(office) == {"Bob": ("active", 1)}
 
 
 async def test_a_namesake_inherits_no_group(office):

@@ -107,14 +107,14 @@ async def test_who_knows_the_names_of_the_hub_and_its_devices(office):
 
 
 @pytest.mark.slow
-async def test_a_restore_that_leaves_nothing_to_follow_warns_and_blocks_no_change(three):
+async def test_a_fill_that_leaves_nothing_to_follow_warns_and_blocks_no_change(three):
     office = three
     await publish(office, {"default": "none", "names": POLICY["names"]})
     saved = save(office)
-    await office.tunnel("dns_name", name="payroll")
+    await office.tunnel("dns_off")
     await office.tunnel("access_unname", name="payroll")
 
-    await restore(office, saved)
+    await restore(office, saved, "fill")
 
     assert await in_dns(office) == {NAME: []}
     allowed = await office.tunnel("access_allow", group="staff", to=["office"])

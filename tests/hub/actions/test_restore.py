@@ -1,4 +1,4 @@
-"""A restore gives nobody back what was taken away since its snapshot."""
+"""A restore leaves the VPN alone, unless it fills a cluster that has never had a peer."""
 
 from __future__ import annotations
 
@@ -8,12 +8,14 @@ from random import Random
 import pytest
 import trio
 from attrs import evolve
+from msgspec.structs import replace
 
-from nefia.base.errors import Conflict, InvalidArgument, NotFound
-from nefia.cli.snapshot_rights import differences
-from nefia.hub.actions.restore import RestoreActions
+from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NewerFormat, NotFound
+from nefia.node.replication.replica import Replica
+from nefia.state.limits import DAY_MS
+from nefia.state.records import KINDS, Counters, PeerProfile, Person, TunnelPeer, TunnelRecord
 from nefia.state.restore import encode_step, steps
-from nefia.state.tunnels.rights import decode_rights
+from nefia.state.tunnels.restores import INSTANTS
 from tests.hub.actions.office import PRINTER, Office, new_key
 from tests.hub.actions.restoring import (
     GROUPS,
@@ -22,6 +24,7 @@ from tests.hub.actions.restoring import (
     begin_restore,
     restore,
     save,
+    without_kernel,  # noqa: F401
 )
 from tests.state.peers import key as key_of
 from tests.tiers import mostly_for_release
@@ -32,7 +35,7 @@ pytestmark = pytest.mark.slow
 async def change_something(office: Office, random: Random) -> None:
     name, group = random.choice(("ann", "bob", "printer")), random.choice(GROUPS)
     rule = {"group": group, "to": [random.choice(TARGETS)]}
-    setting = random.choice(({"group": group}, {"expires": random.choice(("1s", "1h", "9h"))}))
+    setting = random.choice(({"group": group}, {"expires": random.choice(("1h", "9h"))}))
     weights, commands, params = zip(
         (4, "add", {"name": name, "public_key": new_key()} | setting),
         (8, "set", {"name": name} | setting),
@@ -42,6 +45,8 @@ async def change_something(office: Office, random: Random) -> None:
         (5, "access_allow", rule | {"default": random.choice(("any", "none", "group:guests"))}),
         (3, "access_revoke", {"group": group}),
         (0.5, "access_off", {}),
+        (1, "defaults", {"client": {"mtu": random.choice((1300, 1400))}}),
+        (1, "invite", {"name": f"{group}-tablet"}),
         strict=True,
     )
     [number] = random.choices(range(len(weights)), weights)
@@ -49,127 +54,163 @@ async def change_something(office: Office, random: Random) -> None:
         await office.tunnel(commands[number], **params[number])
 
 
-async def import_printer(office: Office, **settings: str) -> None:
+async def change_somebody(office: Office, random: Random) -> None:
+    who = random.choice(("eve", "max"))
+    with suppress(NefiaError):
+        match random.choice(("sign in", "sign in", "suspend", "resume", "set")):
+            case "sign in":
+                await (await office.sign_in(who)).add_device(f"pc{random.randrange(9)}")
+            case "set":
+                await office.ask("person_set", who=who, group=random.choice(GROUPS))
+            case verb:
+                await office.ask(f"person_{verb}", who=who)
+
+
+async def import_printer(office: Office) -> None:
     printer = {"name": "printer", "public_key": PRINTER, "allowed_ips": ["10.77.0.2/32"]}
     await office.tunnel("import", peers=[printer | {"preshared_key": key_of("preshared")}])
-    await office.tunnel("set", name="printer", **settings)
 
 
-@pytest.mark.parametrize("seed", mostly_for_release(range(12), landing=4))
-async def test_a_restore_widens_nobodys_access(office: Office, seed: int, monkeypatch) -> None:
-    monkeypatch.setattr("nefia.hub.actions.restore.PAGE_BYTES", 300)
-    random, history = Random(seed), [(save(office), access(office))]
-    await import_printer(office, owner="it")
-    for _ in range(5):
+def digests(office: Office) -> set[int]:
+    return {each.machine.tunnels.digest() for each in office.cluster.up.values()}
+
+
+def of_another_cluster(office: Office, *records: TunnelRecord, ahead_ms: int = 0) -> list:
+    _, counters = save(office)[0]
+    assert isinstance(counters, Counters)
+    counters = evolve(counters, time_ms=counters.time_ms + ahead_ms)
+    return [(each.stored.kind, each) for each in (counters, *records)]
+
+
+@pytest.mark.parametrize("seed", mostly_for_release(range(12), landing=2))
+async def test_a_restore_changes_no_record_of_the_vpn(three: Office, seed: int) -> None:
+    random = Random(seed)
+    snapshots = [save(three)]
+    await import_printer(three)
+    for fails_over in (False, True, False):
         for _ in range(12):
-            await change_something(office, random)
-            history.append((save(office), access(office)))
-        before, had_rules = access(office), bool(office.tunnels.access.table.records)
-        # The cluster knows no rights of these, and the preview names them.
-        unknown = {it.public_key for it in office.tunnels.table.records.values() if it.is_undone}
-        saved, then = random.choice(history)
-        await restore(office, saved)
-        after, now = access(office), save(office)[0][1].time_ms
-        for key in after.keys() - unknown:
-            assert key in before
-            assert after[key][0] <= before[key][0]
-            assert after[key][1] <= before[key][1]
-        for key in (before.keys() & then.keys()) - unknown:
-            if had_rules and (end := min(before[key][1], then[key][1])) > now:
-                assert after[key] == (before[key][0], end), "nobody who is entitled loses anything"
+            await change_something(three, random)
+            await change_somebody(three, random)
+            snapshots.append(save(three))
+        finish = await begin_restore(three, random.choice(snapshots[:-3]))
+        await change_something(three, random)
+        if fails_over:
+            await three.fail_over()
+        await trio.sleep(10)  # Each leader adds some records of its own.
+        before = digests(three)
+        restores = three.cluster.up[three.cluster.leader].machine.replaced
 
-
-@pytest.mark.parametrize("is_readable", [True, False])
-async def test_a_peer_of_the_file_keeps_its_group_and_expiry(office: Office, is_readable) -> None:
-    saved, file = save(office), office.files["wg0"]
-    await import_printer(office, group="guests", expires="1h")
-    await office.tunnel("access_default", default="any")
-    before = access(office)
-    office.files["wg0"] = file if is_readable else None
-    await restore(office, saved)
-    office.files["wg0"] = file
-    assert access(office) == before
-
-
-async def test_one_whose_address_returns_to_another_stays_out(office: Office) -> None:
-    file, office.files["wg0"] = office.files["wg0"], evolve(office.files["wg0"], peers=())
-    await office.tunnel("add", name="ann", public_key=new_key(), allowed_ips=["10.77.0.2/32"])
-    saved = save(office)
-    await office.tunnel("set", name="ann", allowed_ips=["10.77.0.9/32"])
-    office.files["wg0"] = file
-    await import_printer(office, group="guests")
-    await restore(office, saved)
-    assert PRINTER not in access(office)
-
-
-async def test_no_sign_in_undoes_what_an_administrator_has_set_since(office: Office) -> None:
-    await (await office.sign_in("eve")).add_device("laptop")
-    saved, [device] = save(office), office.tunnels.table.records.values()
-    await office.tunnel("set", name=device.name, group="guests", expires="1h")
-    before = await office.peer(device.name)
-    await restore(office, saved)
-    await office.sign_in("eve")
-    assert await office.peer(device.name) == before
-
-
-async def test_a_change_during_a_restore_is_not_undone(three: Office) -> None:
-    await three.tunnel("add", name="ann", public_key=new_key(), group="office")
-    saved = save(three)
-    finish = await begin_restore(three, saved)
-    await three.tunnel("set", name="ann", group="guests")
-    await three.fail_over()
-    with pytest.raises(Conflict, match="would undo a change"):
         await finish()
-    finish = await begin_restore(three, saved)
-    await finish()
-    await finish()  # Its answer may have been lost.
-    assert (await three.peer("ann"))["group"] == "guests"
+        await finish()  # Its answer may have been lost.
+
+        assert digests(three) == before
+        assert len(before) == 1
+        assert three.cluster.up[three.cluster.leader].machine.replaced == restores + 1
 
 
-async def test_no_change_comes_between_the_check_and_the_last_step(office, monkeypatch) -> None:
-    await office.tunnel("add", name="ann", public_key=new_key(), group="office")
-    finish, read = await begin_restore(office, save(office)), RestoreActions._present_rights
-
-    async def slowly(self):
-        found = await read(self)
-        await trio.sleep(2)
-        return found
-
-    monkeypatch.setattr(RestoreActions, "_present_rights", slowly)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(finish)
-        await trio.sleep(1)
-        await office.tunnel("set", name="ann", group="guests")
-    assert (await office.peer("ann"))["group"] == "guests"
-
-
-@pytest.mark.parametrize("is_merged", [True, False])
-async def test_a_key_that_was_enabled_since_stays_so(office: Office, is_merged: bool) -> None:
-    """The command of 0.3.0 merges nothing. The printer is only in the file, so it has no record."""
-    await office.tunnel("add", name="ann", public_key=(key := new_key()))
-    for name in ("ann", "printer"):
-        await office.tunnel("disable", name=name)
-    saved, records = save(office), [record for _, record in office.tunnels.records()]
-    for name in ("ann", "printer"):
-        await office.tunnel("enable", name=name)
-    present = decode_rights((await office.ask("snapshot_rights"))["records"])
-    assert [*differences(records, present, 0)] == [
-        f"The key {PRINTER} of a tunnel's file is disabled in the snapshot, and the restore "
-        "disables it with or without --old-rights.",
-        "ann of wg0 is enabled now, and disabled in the snapshot.",
-    ]
-    for step in steps("r", saved, 1, present if is_merged else ()):
-        await office.ask("snapshot_restore", step=encode_step(step))
-    await trio.sleep(3)
-    assert (key in access(office), PRINTER in access(office)) == (is_merged, False)
-
-
-async def test_a_key_that_is_disabled_during_a_restore_stays_so(office: Office) -> None:
-    await office.tunnel("add", name="ann", public_key=(key := new_key()))
-    await office.tunnel("disable", name="ann")
+async def test_invitations_and_sign_ins_outlast_it(office: Office) -> None:
     saved = save(office)
-    await office.tunnel("enable", name="ann")
-    finish = await begin_restore(office, saved)
-    await office.tunnel("disable", name="ann")
-    await finish()
-    assert key not in access(office)
+    invited = await office.invite("gina")
+    eve = await office.sign_in("eve")
+
+    await restore(office, saved)
+
+    await invited.use()
+    await eve.add_device("laptop")
+    assert (await office.peer("gina"))["state"] == "active"
+
+
+async def test_the_snapshot_of_an_older_cluster_ends_nobodys_access(office: Office) -> None:
+    """It raises the cluster time by a year."""
+    await office.tunnel("add", name="till", public_key=(till := new_key()), expires="2h")
+    await office.tunnel("add", name="server", public_key=(server := new_key()))
+    await office.ask("person_add", name="Gina")
+    await office.ask("person_set", who="Gina", expires="2h")
+    invited = await office.invite("tablet", person="Gina")
+
+    await restore(office, of_another_cluster(office, ahead_ms=365 * DAY_MS))
+
+    assert office.cluster.up[office.cluster.leader].machine.time_ms > 365 * DAY_MS
+    await invited.use()
+    assert (await office.peer("tablet"))["state"] == "active"
+    assert {till, server} <= access(office).keys()
+    await trio.sleep(2 * 3600)
+    assert (await office.peer("tablet"))["state"] == "expired"
+    assert access(office).keys() & {till, server} == {server}
+
+
+def test_each_time_in_a_record_is_a_duration_or_moves_with_the_cluster_time() -> None:
+    durations = {"lifetime_ms", "retention_ms", "reuse_after_ms"}
+    for kind in KINDS.values():
+        if issubclass(kind, TunnelRecord):
+            times = {name for name in kind.__struct_fields__ if name.endswith("_ms")}
+            assert times - durations == set(INSTANTS.get(kind, ())), kind
+
+
+async def test_a_person_who_is_suspended_here_stays_so_after_a_fill(office: Office) -> None:
+    laptops = {"Eve": new_key(), "Max": new_key()}
+    records = []
+    for number, (name, key) in enumerate(laptops.items()):
+        person = Person("local", name, name)
+        peer = TunnelPeer("wg0", name.lower(), key, (f"10.77.0.{10 + number}/32",))
+        records += [peer, PeerProfile("wg0", key, identity=person.identity), person]
+    await office.ask("person_add", name="Eve")
+    await office.ask("person_suspend", who="Eve")
+
+    await restore(office, of_another_cluster(office, *records), "fill")
+
+    assert laptops["Max"] in access(office)
+    assert laptops["Eve"] not in access(office)
+    assert (await office.peer("eve"))["state"] == "disabled"
+
+
+async def test_a_peer_that_is_added_during_a_fill_ends_it(office: Office) -> None:
+    foreign = TunnelPeer("wg0", "foreign", new_key(), ("10.77.0.4/32",))
+    finish = await begin_restore(office, of_another_cluster(office, foreign), "fill")
+    await office.tunnel("add", name="ann", public_key=(key := new_key()))
+
+    with pytest.raises(Conflict):
+        await finish()
+
+    assert [*office.tunnels.table.records] == [("wg0", key)]
+    assert (await office.ask("snapshot_records"))["has_peers"]
+
+
+async def test_nothing_can_ask_for_the_restore_that_replaces_the_vpn(office: Office) -> None:
+    *parts, end = steps("r", save(office), 1)
+    with pytest.raises(InvalidArgument) as refusal:
+        await office.ask("snapshot_restore", step=encode_step(parts[0]), old_rights=True)
+    assert "nefia snapshot inspect FILE --policy" in refusal.value.hint
+    for part in parts:
+        await office.ask("snapshot_restore", step=encode_step(part))
+    with pytest.raises(InvalidArgument):
+        await office.ask("snapshot_restore", step=encode_step(replace(end, vpn=None)))
+    assert office.cluster.up[office.cluster.leader].machine.replaced == 0
+
+
+async def test_it_waits_for_the_end_of_an_upgrade(office: Office, monkeypatch) -> None:
+    saved = save(office)
+    monkeypatch.setattr(Replica, "feature_level", 11)
+    with pytest.raises(NewerFormat):
+        await restore(office, saved)
+    assert not office.cluster.up[office.cluster.leader].machine.restoring
+
+
+async def test_the_history_has_what_is_needed_to_make_the_opposite_change(office: Office) -> None:
+    await office.ask("person_add", name="Gina")
+    await office.ask("person_set", who="Gina", group="guests", device_limit=2)
+    await office.ask("person_set", who="Gina", group="office", unset=["device_limit"])
+    await office.tunnel("defaults", client={"routes": ["10.1.0.0/16"]}, lifetime="720h")
+    await office.tunnel("defaults", client={"routes": ["10.2.0.0/16"]}, unset=["lifetime"])
+    await office.tunnel("add", name="till", public_key=new_key(), group="office")
+    await office.tunnel("set", name="till", group="guests")
+
+    events = (await office.ask("history", limit=1000))["events"]
+
+    assert {it for each in events for it in each["data"].get("settings", ())} >= {
+        "group: office (was guests)",
+        "device_limit: none (was 2)",
+        "routes: 10.2.0.0/16 (was 10.1.0.0/16)",
+        "lifetime: none (was 720h)",
+        "group: guests (was office)",
+    }

@@ -72,7 +72,7 @@ def test_a_revoked_sign_in_stops_the_commands_that_are_under_way(driver):
         assert driver.do(command) == Denial("signed_out")
 
 
-def test_a_snapshot_keeps_grants_and_a_restore_voids_them_but_keeps_the_owners(driver):
+def test_a_snapshot_keeps_grants_and_an_older_restore_voids_them_but_keeps_the_owners(driver):
     loaded = driver.restored()
     assert loaded.digest() == driver.machine.digest()
     assert len(loaded.tunnels.grants.table.records) == 4

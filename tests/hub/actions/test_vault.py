@@ -41,14 +41,14 @@ async def test_a_secret_is_bound_to_the_key_and_its_name(office):
         await vault_of(office)
 
 
-async def test_a_restore_adds_only_what_is_missing(office):
+async def test_a_fill_adds_only_what_is_missing(office):
     vault = await vault_of(office)
     for name in "ab":
         await vault.put(name, b"old")
     saved = [*leader_of(office).machine.snapshot_records()]
     for name, value in {"a": b"new", "b": b"", "c": bytes(64 << 10)}.items():
         await vault.put(name, value)
-    await restore(office, saved)
+    await restore(office, saved, "fill")
     assert [*map(vault.get, "abc")] == [b"new", b"old", bytes(64 << 10)]
 
 

@@ -32,7 +32,7 @@ def test_an_old_laptop_connects_to_the_restored_hub(site: Site, hub: ManualHub, 
     first.type("nefia tunnel add laptop > /root/laptop.conf")
     first.type("nefia queue push 42")
     declined = on_a_terminal("nefia snapshot restore /root/empty.snapshot", "n")
-    assert "would be dropped: laptop." in first.type(declined, fails=True)
+    assert "stay as they are" in first.type(declined, fails=True)
     first.type(PUSH)
     [digest] = re.findall(r"SHA-256: (\w+)", first.type(BACK_UP))
     sealed = (first.root / "var/backups/nefia.age").read_bytes()
