@@ -804,11 +804,7 @@ class Tunnel:
         yield from missing_source(self.config, self.peer_status, admitted.peers)
         if self._needs_restart:
             yield TunnelNeedsRestart(name)
-        if self._forwarding_off:
-            is_meant = is_gateway(self._hub) and IPV4_FORWARDING in self._forwarding_off
-            is_meant |= self.config.gateway
-            remark = ForwardingOff if is_meant else OnlyHubReachesPeers
-            yield remark(name, self._forwarding_off)
+        yield from self._forwarding_remarks()
         yield from self._gateways.remarks(name, self.config.interface)
         yield from self._connections.remarks()
         if self._hook_nat.is_gone and not self.config.gateway:
@@ -822,6 +818,16 @@ class Tunnel:
         yield from self._free_addresses.notices()
         yield from EndpointsUnresolved.of(name, admitted.unresolved & self._resolver.failed)
         yield from RoutesMissing.of(name, self._routes.missing)
+
+    def _forwarding_remarks(self) -> Iterator[Remark]:
+        closed = self._admission.closed_gateway
+        if closed and (self.config.gateway or is_gateway(self._hub)):
+            yield closed
+        if self._forwarding_off:
+            is_meant = is_gateway(self._hub) and IPV4_FORWARDING in self._forwarding_off
+            is_meant |= self.config.gateway
+            remark = ForwardingOff if is_meant else OnlyHubReachesPeers
+            yield remark(self.config.name, self._forwarding_off)
 
     def status(self) -> ServiceDetail:
         """Return the guard's status, and the peers as last read, newest handshake first."""

@@ -33,6 +33,7 @@ LINKS: dict[type[Remark], Link] = {
     access.GroupCopied: Link("/", "Open each of these devices, and confirm or change its group"),
     access.GroupMissing: _DEVICES,
     access.GroupsWithoutRules: Link("/groups", "See the groups, and move their people"),
+    access.NothingBehindGateway: _RULES,
     access.NamesDiffer: _RULES,
     access.PublishedNameUnanswered: _RULES,
     dns.DnsDenied: _RULES,

@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from tests.lab.hosts import Host
-from tests.lab.laptops import Tunnel
+from tests.lab.laptops import Laptop, Tunnel
 from tests.lab.machines.namespace import namespaces
 from tests.lab.network import VIRTUAL_IP
 from tests.lab.site import Site
-from tests.lab.tunnels import needs_wireguard, reaches
+from tests.lab.tunnels import PORT, needs_wireguard, reaches
 from tests.waiting import until
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs_wireguard]
@@ -68,6 +68,40 @@ def test_a_route_that_a_device_adds_to_its_file_opens_nothing(hub):
 
     hub.run(f"tunnel access allow staff {STORAGE}")
     until(lambda: hub.opens(STORAGE), "a rule opens the storage server")
+
+
+def test_an_exception_closes_what_the_first_rule_has_opened(hub):
+    hub.run("tunnel defaults --route 192.0.2.16/28")
+    hub.connect(hub.add("laptop"))
+    until(lambda: hub.opens(STORAGE), "the first rule opens the storage server")
+
+    hub.run(f"tunnel access allow staff any --except {STORAGE}")
+    assert not hub.opens(STORAGE)
+    until(lambda: hub.opens(OFFICE), "the office stays open")
+
+
+def test_a_gateway_whose_peers_came_by_their_keys_names_the_missing_rule(workdir):
+    with Site(workdir, namespaces(), count=1) as site:
+        site.add_host(22)
+        tunnel = Tunnel(workdir)
+        laptop = Laptop(tunnel, site.add_host(21), 11)
+        node = site.form(tunnel.service(gateway=True, endpoint=f"vpn.example.org:{PORT}"))
+
+        def codes() -> set[str]:
+            return {each["code"] for each in node.status()["remarks"]}
+
+        peer = ("--public-key", laptop.keys.public, "--allowed-ips", laptop.address())
+        said = node.cli("tunnel", "add", "laptop", *peer).stderr
+        laptop.connect(OFFICE, endpoint=node.ip)
+        until(lambda: reaches(laptop.host), "the laptop reaches the hub")
+        assert not reaches(laptop.host, OFFICE, seconds=1)
+        assert "nefia tunnel access allow staff NETWORK" in " ".join(said.split())
+        until(lambda: "access_nothing_behind_gateway" in codes(), "status names it")
+        assert node.cli("cluster", "status", "--check").returncode
+
+        node.ok("tunnel", "access", "allow", "staff", OFFICE, "--service", "wg0")
+        until(lambda: reaches(laptop.host, OFFICE), "the rule opens the office")
+        until(lambda: "access_nothing_behind_gateway" not in codes(), "the warning ends")
 
 
 def test_a_leavers_copy_of_a_file_stays_dead_when_the_laptop_is_handed_on(hub):

@@ -55,6 +55,41 @@ async def test_a_change_is_previewed_confirmed_and_recorded(web, admin):
     assert "The access rules were changed" in (await admin.press(preview, "Confirm")).text
 
 
+async def test_an_exception_narrows_the_groups_other_rules(web, admin):
+    form = await admin.open("/access/rule")
+    typed = {"group": "office", "to": "internet", "except": "payroll"}
+    preview = await admin.press(form, "Show the effect", **typed)
+    assert "Loses 10.99.0.20 (payroll)" in preview.text
+    await admin.press(preview, "Confirm")
+    assert (await web.office.tunnel("access_who", to="payroll"))["groups"] == []
+
+
+async def test_an_exception_that_an_included_group_undoes_is_refused(web, admin):
+    await web.office.tunnel("access_include", group="interns", included=["office"])
+    form = await admin.open("/access/rule")
+    typed = {"group": "interns", "to": "office", "except": "payroll"}
+    page = await admin.press(form, "Show the effect", **typed)
+    assert "interns includes office" in page.text
+    assert "Confirm" not in page.text
+
+
+async def test_a_new_comment_does_not_enforce_an_old_exception(web, admin):
+    await web.office.tunnel("access_allow", group="office", to=["office"], excluded=["payroll"])
+    await web.office.tunnel("access_allow", group="office", to=["payroll"], ports=["443/tcp"])
+    form = await admin.follow(await admin.open("/access"), "Change office: office except payroll")
+    preview = await admin.press(form, "Show the effect", comment="The office")
+    assert "Loses" not in preview.text
+
+
+async def test_the_name_server_that_an_exception_closes_can_be_opened_with_it(web, admin):
+    await web.office.tunnel("defaults", client={"dns": ["10.99.0.20"], "routes": ["10.96.0.0/12"]})
+    preview = await admin.press(await preview_of_exception(admin), "Let office ask 10.99.0.20")
+    await admin.press(preview, "Confirm")
+    for port, devices in (("53/udp", 1), ("22/tcp", 0)):
+        found = await web.office.tunnel("access_who", to="payroll", ports=[port])
+        assert len(found["devices"]) == devices
+
+
 async def test_a_preview_that_opens_payroll_says_so_and_is_not_green(admin):
     form = await admin.open("/access/rule")
     preview = await admin.press(form, "Show the effect", group="interns", to="office")

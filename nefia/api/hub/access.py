@@ -343,8 +343,9 @@ class AccessAllow(_OnRules):
     """Addresses, networks, names, `hub`, `peers`, `group:NAME`, `internet` or `any`."""
     default: Default = ""
     excluded: Targets = ()
-    """Addresses, networks and names that these rules do not open. A rule that exists gets them
-    besides its other exceptions."""
+    """Addresses, networks and names that the group does not reach afterwards, on these ports. Each
+    rule of the group that opens them there gets them besides its other exceptions. It is refused
+    if the group would still reach one by a group that it includes."""
     reset_exceptions: bool = False
     """A rule that exists loses its other exceptions."""
     dry_run: DryRun = False

@@ -245,7 +245,8 @@ class PeerResult(Struct):
     inherited_from: tuple[str, ...] | UnsetType = UNSET
     """Present if `allowed_ips` has given it an address of removed peers. It names up to five."""
     warnings: tuple[str, ...] | UnsetType = UNSET
-    """Present if the hub's DNS has an upstream that it no longer reaches through this peer."""
+    """Present if the hub's DNS has an upstream that it no longer reaches through this peer, or if
+    the peer was added to a gateway whose rules open nothing behind it."""
     regroupings: Regroupings | UnsetType = UNSET
     handover: Handover | UnsetType = UNSET
     """Present after `person_assign`: what the device keeps."""

@@ -147,6 +147,27 @@ class GroupsWithoutRules(TunnelListWarning, tag="access_groups_without_rules"):
         return super().advised()
 
 
+class NothingBehindGateway(StatusWarning, tag="access_nothing_behind_gateway"):
+    """A gateway has peers, but no access rule opens a network behind it. A new hub starts like that
+    if its first peer is added without a route, as by its public key."""
+
+    headline = "{service}: no rule opens anything behind the gateway"
+    says = "{service} is a gateway, but no access rule opens a network behind it"
+    advice = (
+        "open one with nefia tunnel access allow {group} NETWORK --service {service}. If the "
+        "devices need only each other, run nefia tunnel defaults --route '' --service {service}"
+    )
+    remedy = (
+        "Open each network with `nefia tunnel access allow GROUP NETWORK`. If the devices need "
+        "only each other, say so with `nefia tunnel defaults --route ''`."
+    )
+    scope = "cluster"
+    impact = Impact.LIMITATION
+    service: Public[str]
+    group: Public[str]
+    """The group whose rules the peers without a group get, or else `staff`."""
+
+
 class AccessRulesOrphaned(StatusWarning, tag="access_rules_orphaned"):
     """A tunnel is unrestricted, and there are rules for one that may be its former name."""
 

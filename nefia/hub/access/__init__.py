@@ -15,8 +15,10 @@ outcome       says what a change of the policy or of a device's group makes whom
 guarded       finds the addresses within a gain from which the policy keeps somebody
 wording       puts those blocks into words
 edits         changes a policy as it is written, and `events` tells the history
+exceptions    makes an exception that a command adds hold for its whole group
 safeguards    refuses a change that breaks an expectation, or that the portal may not make
 advice        warns of likely mistakes, and `ip_versions` of a server that is closed for only one
 
+closed_gateway   warns of a gateway whose rules open nothing behind it
 published_names  keeps the names in the hub's DNS in step with the policy
 """

@@ -33,7 +33,7 @@ def allow(
     does adding a second exception. The old comment stays too, unless the new rule has one.
 
     "office except payroll" also replaces a plain rule for the office's network, such as a new hub
-    has. That rule would keep payroll open.
+    has. Otherwise that rule would keep the office open once the new one is revoked.
     """
     rules = set(policy.rules)
     for rule in new:

@@ -137,5 +137,9 @@ def _beyond(
         if named := within(terrain.opened([rule]), terrain.protected):
             for part in without(named, terrain.opened(others)):
                 ports[rule.to, part.addresses, True] |= part.ports
+    # An exception takes the same address from each rule that it narrows. That is one loss.
+    target_of: dict[tuple[Block, bool], str] = {}
     for (target, addresses, is_protected), some in ports.items():
-        yield target, Block(addresses, some), is_protected
+        target_of.setdefault((Block(addresses, some), is_protected), target)
+    for (block, is_protected), target in target_of.items():
+        yield target, block, is_protected

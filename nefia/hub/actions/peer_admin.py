@@ -49,6 +49,7 @@ from nefia.hub.actions.rule_admin import RuleAdmin
 from nefia.hub.actions.together import commit_with_history
 from nefia.hub.dns.settings import lost_upstreams
 from nefia.hub.hubs import Hubs, hub_of
+from nefia.hub.link.forwarding import is_gateway
 from nefia.hub.peers import peer_settings
 from nefia.hub.peers.address_reuse import former_holders
 from nefia.hub.peers.known_peer import KnownPeer
@@ -392,8 +393,16 @@ class PeerAdmin:
         rules = UNSET if peer.is_removed else after.may_reach(peer.service, view.group or "")
         if in_file := directory.only_in_file(peer.public_key):
             former = KnownPeer.of_file(in_file)
-        warnings = lost_upstreams(directory.dns, former, known) or UNSET
-        return PeerResult(view, outcome.changed, in_effect, may_reach=rules, warnings=warnings)
+        warnings = lost_upstreams(directory.dns, former, known)
+        if what == "added" and (tunnel.config.gateway or is_gateway(directory.hub)):
+            closed = await self._hubs.in_thread(
+                partial(after.closed_gateway, peer.service, directory.hub)
+            )
+            if closed:
+                warnings += (f"{closed}.",)
+        return PeerResult(
+            view, outcome.changed, in_effect, may_reach=rules, warnings=warnings or UNSET
+        )
 
     def _event(
         self,

@@ -29,7 +29,10 @@ async def change(rules: RuleAdmin, visit: Visit, request: PortalChangeAccess) ->
         is_repeat = request.confirmed.endswith(survey.directory.policy.digest)
         edit = PolicyEdit() if is_repeat else request.edit
         with shown_to_visitor():
-            plan = await rules.plan(survey, partial(_edited, edit), is_from_portal=True)
+            added = await visit.hubs.in_thread(lambda: _added(edit, survey.directory.policy))
+            plan = await rules.plan(
+                survey, partial(_edited, edit), added=added, is_from_portal=True
+            )
             preview = AccessPreview(
                 effect=plan.effect,
                 digest=plan.before.digest + plan.after.digest,
@@ -68,6 +71,18 @@ def _edited(edit: PolicyEdit, policy: AccessPolicy) -> AccessPolicy:
     for group, included in edit.includes.items():
         policy = edits.set_included(policy, as_stored(group), map(as_stored, included))
     return replace(policy, default=edits.spelled(edit.default) or policy.default)
+
+
+def _added(edit: PolicyEdit, policy: AccessPolicy) -> list[AccessRule]:
+    """Return the edit's rules with only their new exceptions.
+
+    A form sends all exceptions of its rule again, even if only the comment was changed.
+    """
+    added = []
+    for rule in map(edits.stored_rule, edit.allow):
+        old = {place for each in edits.variants_of(rule, policy.rules) for place in each.excluded}
+        added.append(replace(rule, excluded=tuple(it for it in rule.excluded if it not in old)))
+    return added
 
 
 def _as_it_is_now(rule: AccessRule, policy: AccessPolicy) -> Collection[AccessRule]:

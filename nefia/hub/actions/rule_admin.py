@@ -6,7 +6,7 @@ effect. It then commits the whole policy, on condition that the old one is still
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from hashlib import sha256
 from typing import TypeAlias
 
@@ -23,9 +23,16 @@ from nefia.api.hub.access_entries import RuleEntry
 from nefia.api.hub.tunnels import ClientParams
 from nefia.base.clock import sleep
 from nefia.base.errors import Conflict, ServiceFailed
-from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.config.tunnel.peer_names import as_stored
-from nefia.hub.access import edits, first_rules, published_names, safeguards, tables, unseen
+from nefia.hub.access import (
+    edits,
+    exceptions,
+    first_rules,
+    published_names,
+    safeguards,
+    tables,
+    unseen,
+)
 from nefia.hub.access.events import events_of, opened_by_policy
 from nefia.hub.access.guarded import reopened, require_unmoved
 from nefia.hub.access.layout import layout_of
@@ -40,7 +47,7 @@ from nefia.hub.peers.survey import Survey
 from nefia.hub.people import claim_mapping
 from nefia.services.interface import ServiceState
 from nefia.state.commands import SetAccess
-from nefia.state.records import AccessPolicy, PolicyBase, TunnelAccess
+from nefia.state.records import AccessPolicy, AccessRule, PolicyBase, TunnelAccess
 
 PROBE_SECONDS = 3.0
 FOLLOW_SECONDS = 2.0
@@ -105,18 +112,18 @@ class RuleAdmin:
 
     @performs(api.AccessAllow)
     async def allow(self, request: api.AccessAllow) -> api.AccessResult:
+        entry = RuleEntry(
+            request.group, request.to, request.ports, request.excluded, request.comment
+        )
+        rules = await self._hubs.in_thread(lambda: edits.stored_rules(entry))
+
         def edit(policy: AccessPolicy) -> AccessPolicy:
-            rules = edits.stored_rules(
-                RuleEntry(
-                    request.group, request.to, request.ports, request.excluded, request.comment
-                )
-            )
             default = policy.default if policy.is_restricted else api.NONE
             default = edits.spelled(request.default) or default
             allowed = edits.allow(policy, rules, resets_exceptions=request.reset_exceptions)
             return replace(allowed, default=default)
 
-        return await self._change(request, edit)
+        return await self._change(request, edit, added=rules)
 
     @performs(api.AccessRevoke)
     async def revoke(self, request: api.AccessRevoke) -> api.AccessResult:
@@ -225,14 +232,16 @@ class RuleAdmin:
     def _stored(self, service: str) -> AccessPolicy:
         return self._node.machine.tunnels.access.policy_of(service)
 
-    async def _change(self, request: api.PolicyChange, edit: Edit) -> api.AccessResult:
+    async def _change(
+        self, request: api.PolicyChange, edit: Edit, added: Collection[AccessRule] = ()
+    ) -> api.AccessResult:
         async with self._hubs.changing_policy:
             machine = await self._node.replica.read()
             survey = await survey_of(self._hubs, request.service)
             if machine.remembers(request.request_id) and not request.dry_run:
                 return await self._repeat(request, survey)
             lacks_default = isinstance(request, api.AccessAllow) and not request.default
-            plan = await self.plan(survey, edit, lacks_default=lacks_default)
+            plan = await self.plan(survey, edit, added=added, lacks_default=lacks_default)
             if isinstance(request, api.AccessApply):
                 await self._require_still_closed(request, survey, plan)
             command = self._command(request, plan.service, plan.before, plan.after)
@@ -257,15 +266,20 @@ class RuleAdmin:
         survey: Survey,
         edit: Edit,
         *,
+        added: Collection[AccessRule] = (),
         lacks_default: bool = False,
         is_from_portal: bool = False,
     ) -> Plan:
-        """Raises InvalidArgument, NotFound, TooLarge, Conflict, Permission and ServiceFailed."""
+        """`added` are the rules that the edit adds. Their exceptions bind their whole groups.
+
+        Raises InvalidArgument, NotFound, TooLarge, Conflict, Permission and ServiceFailed.
+        """
         before = self._stored(survey.hub.service)
 
         def work() -> Plan:
             after = edit(before)
             after.check()
+            after = exceptions.enforced(survey.hub.service, survey.terrain, after, added)
             if is_from_portal:
                 safeguards.require_allowed_in_portal(survey.terrain, before, after)
                 published_names.require_unchanged(survey.directory.dns, before, after)
@@ -288,8 +302,7 @@ class RuleAdmin:
         history = events_of(plan.service, plan.before, plan.after)
         if opened := opened_by_policy(plan.service, plan.effect):
             history.append(opened)
-        if command.source:
-            command = replace(command, closes=plan.closes)
+        command = replace(command, closes=plan.closes)
         await commit_with_history(self._hubs, [command], history, request_id)
         in_effect = await tunnel.sync_peers()
         if plan.before.names != plan.after.names:
@@ -332,9 +345,7 @@ class RuleAdmin:
         return self.with_source(command, request if isinstance(request, api.AccessApply) else None)
 
     def with_source(self, command: SetAccess, file: api.AccessApply | None = None) -> SetAccess:
-        """Let the state note whether a file has made the change, once all members can."""
-        if self._node.replica.feature_level < SAFE_DEFAULTS_LEVEL:
-            return command
+        """Let the state note whether a file has made the change."""
         if file is None:
             return replace(command, source="edit")
         return replace(command, source="file", file_id=file.file_id, saved_at=file.saved_at)

@@ -11,7 +11,9 @@ from attrs import evolve, field, frozen
 from msgspec import UNSET, UnsetType
 
 from nefia.api.hub.access import Rule
+from nefia.api.remarks.access import NothingBehindGateway
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, network_text
+from nefia.hub.access import closed_gateway
 from nefia.hub.access.restriction import Restriction
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.link.routes import routed_networks
@@ -64,6 +66,15 @@ class PeerRegistry:
     def policy_of(self, service: str) -> AccessPolicy:
         record = self.access.get(service) or self.unused_names.get(service)
         return record.policy if record else AccessPolicy()
+
+    def usual_routes(self, service: str) -> tuple[str, ...] | None:
+        """Return the routes of the devices that have none of their own, or None if unset."""
+        return self.defaults[service].client.routes if service in self.defaults else None
+
+    def closed_gateway(self, service: str, hub: TunnelFile) -> NothingBehindGateway | None:
+        """Return a warning that applies if the tunnel is a gateway."""
+        policy = self.policy_of(service)
+        return closed_gateway.warning(service, hub, policy, self.usual_routes(service))
 
     def terms(self, peer: TunnelPeer) -> rule.Terms:
         profile = self.profiles.get((peer.service, peer.public_key))
@@ -129,6 +140,8 @@ class Admission:
     renews it."""
     review: Review = field(factory=Review)
     """The admitted devices whose rights deserve a look. Without access rules there are none."""
+    closed_gateway: NothingBehindGateway | None = None
+    """It applies only if the tunnel is a gateway."""
 
 
 def admit(
@@ -194,6 +207,7 @@ def admit(
         restriction=Restriction.of(access, admitted, groups) if access else None,
         ungrouped_people=_ungrouped_people(service, groups, registry),
         review=_review(active.values(), registry, access) if access else Review(),
+        closed_gateway=registry.closed_gateway(service, hub) if admitted else None,
     )
 
 

@@ -148,7 +148,7 @@ def reaches_after_failover(policy: dict, group: str, address: str, service: str)
     ]
     if not is_member_port(HUB[0], service):
         return reaches(policy | {"rules": rules}, group, address, service)
-    naming = [rule for rule in rules if len(_numbers(rule["ports"])) == 1]
+    naming = [rule for rule in rules if len(_numbers(rule.get("ports", ""))) == 1]
     default = "none" if policy["default"] == "any" else policy["default"]
     return reaches(policy | {"rules": naming, "default": default}, group, address, service)
 

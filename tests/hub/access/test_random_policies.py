@@ -13,13 +13,14 @@ import pytest
 from attrs import evolve
 
 from nefia.api.hub.access import AccessWho, Rule
+from nefia.api.hub.access_entries import RuleEntry
 from nefia.api.hub.access_policy import Policy
 from nefia.api.hub.tunnels import Hub
 from nefia.base.errors import Conflict, Permission
 from nefia.cli.formats import to_yaml
 from nefia.cli.hub.tunnel.policy_file import PolicyFile, document
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
-from nefia.hub.access import comparison, edits, ip_versions, published_names, safeguards
+from nefia.hub.access import comparison, edits, exceptions, ip_versions, published_names, safeguards
 from nefia.hub.access.restriction import Restriction
 from nefia.hub.peers.admission import PeerRegistry
 from nefia.hub.peers.peer_directory import FilePeers, PeerDirectory
@@ -97,6 +98,57 @@ def stored(policy: dict) -> AccessPolicy:
     found = edits.stored(msgspec.convert(policy, Policy))
     found.check()
     return found
+
+
+def random_exception(random: Random, policy: dict) -> RuleEntry:
+    places = [*model.NETWORKS, *[*policy["names"]] * 3]
+    return RuleEntry(
+        group=random.choice(model.GROUPS),
+        to=(random.choice(random.choice([places, model.WORDS])),),
+        ports=tuple(filter(None, [random.choice(model.PORTS)])),
+        excluded=tuple(random.sample(places, random.randint(1, 2))),
+    )
+
+
+@seeded(landing=30, release=600)
+def test_an_exception_closes_its_addresses_to_the_group_and_nothing_else(survey, seeds):
+    outcomes = set()
+    for seed in seeds:
+        random = Random(seed)
+        policy = drawn(random, seed)
+        entry = random_exception(random, policy)
+        group = entry.group
+        [ports] = entry.ports or [""]
+        networks = [it for place in entry.excluded for it in policy["names"].get(place, [place])]
+        excepted = {it for it in model.ADDRESSES if any(model.has_address(n, it) for n in networks)}
+        closed = [it for it in POINTS if it[0] in excepted and model.has_service(ports, it[1])]
+        rules = edits.stored_rules(entry)
+        allowed = edits.allow(stored(policy), rules)
+        # The same rule as a policy file would add it.
+        plain = {"includes": {}, "names": {}} | msgspec.to_builtins(edits.shown(allowed))
+
+        try:
+            narrowed = exceptions.enforced("wg0", survey.terrain, allowed, rules)
+        except Conflict:
+            assert policy["includes"].get(group), seed
+            outcomes.add("refused")
+            continue
+
+        outcomes.add("unchanged" if narrowed == allowed else "narrowed")
+        after = plain | {"rules": msgspec.to_builtins(edits.shown(narrowed).rules)}
+        for point in closed:
+            assert not model.reaches(after, group, *point), (seed, point)
+            assert not model.reaches_after_failover(after, group, *point), (seed, point)
+        others_rules = plain | {"rules": [it for it in plain["rules"] if it["group"] != group]}
+        for whom, point in product(GROUPS, random.sample(POINTS, 100)):
+            had = model.reaches(plain, whom, *point)
+            has = model.reaches(after, whom, *point)
+            assert had or not has, (seed, whom, point)
+            if point[0] not in excepted or model.reaches(others_rules, whom, *point):
+                assert has == had, (seed, whom, point)
+        again = exceptions.enforced("wg0", survey.terrain, edits.allow(narrowed, rules), rules)
+        assert again == narrowed, seed
+    assert outcomes == {"refused", "unchanged", "narrowed"}
 
 
 @seeded(landing=4, release=150)

@@ -21,6 +21,7 @@ from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.wg_quick import TunnelFile, parse_tunnel_file
 from nefia.hub.actions.grants import GrantActions
 from nefia.hub.actions.provider import Provider
+from nefia.hub.actions.together import commit_with_history
 from nefia.hub.hubs import Hubs
 from nefia.hub.link.device import PeerStatus
 from nefia.hub.link.hook_overrides import HookOverrides
@@ -28,6 +29,8 @@ from nefia.hub.link.shared_files import SharedFiles
 from nefia.hub.peers.replicated_state import ReplicaTunnelStore
 from nefia.hub.vault import Vault
 from nefia.node.node import Node
+from nefia.node.replication.replica import Replica
+from nefia.state.commands import SetAccess
 from nefia.state.records import Identity
 from tests.node.cluster import Cluster
 from tests.state.peers import key
@@ -77,6 +80,17 @@ def new_key() -> str:
     return key(f"key {next(_numbers)}")
 
 
+def store_as_0_9(patch: pytest.MonkeyPatch) -> None:
+    """Make the state that 0.9.0 has left. It has not noted where a change of rules came from."""
+
+    async def commit(hubs, commands, *more):
+        bare = [SetAccess(it.service, it.policy, it.replaces, it.asked, it.by) for it in commands]
+        return await commit_with_history(hubs, bare, *more)
+
+    patch.setattr(Replica, "feature_level", 10)
+    patch.setattr("nefia.hub.actions.rule_admin.commit_with_history", commit)
+
+
 def secret_in(made: dict[str, Any]) -> str:
     return made["url"].rpartition("/")[2]
 
@@ -100,6 +114,7 @@ class Office:
         }
         self.heard: dict[str, PeerStatus] = {}
         self.is_up = True
+        self.is_gateway = False
         self._hooks = HookOverrides()
 
     def tunnels_of(self, node: Node) -> dict[str, Any]:
@@ -118,7 +133,12 @@ class Office:
             return self.is_up
 
         return SimpleNamespace(
-            config=WireguardConfig(name=name, config=Path(f"{name}.conf"), endpoint="hub:51820"),
+            config=WireguardConfig(
+                name=name,
+                config=Path(f"{name}.conf"),
+                endpoint="hub:51820",
+                gateway=self.is_gateway,
+            ),
             store=ReplicaTunnelStore(node.replica, name, lambda: filter(None, [self.portal])),
             file=file,
             sync_peers=sync_peers,

@@ -33,9 +33,8 @@ async def test_commands_keep_staff_from_payroll_and_let_finance_in(office):
         assert named["access"]["default"] is None, "a name restricts nobody"
     await office.tunnel("access_allow", group="staff", to=["office", "10.0.0.0/8"])
     result = await office.tunnel("access_allow", group="staff", to=["office"], excluded=["payroll"])
-    assert told(result) == []
-    [warning] = result["effect"]["warnings"]
-    assert "still reaches payroll by another rule: staff may reach 10.0.0.0/8" in warning
+    assert told(result) == ["staff loses 10.99.0.20 (payroll)"]
+    assert result["effect"]["warnings"] == []
     await office.tunnel("access_revoke", group="staff", to=["10.0.0.0/8"])
     result = await office.tunnel("access_include", group="finance", included=["staff"])
     assert told(result) == ["finance gains 10.99.0.0/24 (office) except 10.99.0.20 (payroll)"]

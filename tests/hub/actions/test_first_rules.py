@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
-from nefia.node.replication.replica import Replica
 from tests.hub.actions.office import WG0, new_key
 from tests.hub.actions.restoring import without_kernel  # noqa: F401
 
@@ -51,9 +50,7 @@ async def by_sign_in(hub):
 
 
 @pytest.mark.parametrize("door", [add, by_invitation, by_sign_in])
-@pytest.mark.parametrize("level", [10, 11])
-async def test_the_first_device_brings_the_rule(hub, monkeypatch, door, level):
-    monkeypatch.setattr(Replica, "feature_level", level)
+async def test_the_first_device_brings_the_rule(hub, door):
     await hub.tunnel("defaults", client={"routes": [OFFICE]})
     await door(hub)
     assert await rules_of(hub) == {(TUNNEL, ""), (OFFICE, "")}
@@ -100,6 +97,31 @@ async def test_an_exception_for_a_named_network_is_not_undone_by_the_first_rule(
     await hub.tunnel("access_name", name="office", networks=[OFFICE])
     await hub.tunnel("access_allow", group="staff", to=["office"], excluded=["10.99.0.20"])
     assert (await hub.tunnel("access_who", to="10.99.0.20"))["devices"] == []
+
+
+@pytest.mark.parametrize(
+    ("is_gateway", "usual", "own", "is_named"),
+    [
+        (True, {}, {}, True),
+        (True, {}, {"dns": ["10.5.0.53"]}, True),
+        (True, {}, {"routes": [OFFICE]}, False),
+        (True, {}, {"routes": ["0.0.0.0/0", "::/0"]}, False),
+        (True, {"routes": []}, {}, False),
+        (False, {}, {}, False),
+    ],
+)
+async def test_a_peer_of_a_gateway_that_opens_nothing_is_told_of_the_missing_rule(
+    hub, is_gateway, usual, own, is_named
+):
+    hub.is_gateway = is_gateway
+    if usual:
+        await hub.tunnel("defaults", client=usual)
+
+    warnings = " ".join((await add(hub, **own)).get("warnings", ()))
+    assert ("nefia tunnel access allow staff NETWORK" in warnings) == is_named
+
+    await hub.tunnel("access_allow", group="staff", to=[OFFICE], default="group:staff")
+    assert "warnings" not in await add(hub, "phone")
 
 
 @pytest.mark.parametrize(

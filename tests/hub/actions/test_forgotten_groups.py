@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 
 from nefia.hub.people import claim_mapping
-from nefia.node.replication.replica import Replica
-from tests.hub.actions.office import leader_of, new_key, restrict
+from tests.hub.actions.office import leader_of, new_key, restrict, store_as_0_9
 from tests.hub.actions.restoring import access, without_kernel  # noqa: F401
 
 pytestmark = pytest.mark.slow
@@ -107,7 +106,7 @@ async def test_a_removed_device_does_not_bind_somebody_who_has_the_default_since
 
 
 async def test_a_replacement_gets_the_default_below_level_11(office, monkeypatch):
-    monkeypatch.setattr(Replica, "feature_level", 10)
+    store_as_0_9(monkeypatch)
     await with_contractor(office)
     await office.tunnel("remove", name="laptop")
     await by_invitation(office)
@@ -162,7 +161,7 @@ async def test_a_device_of_staff_waits_for_the_claims_that_give_its_group(office
 
 async def test_a_device_that_had_the_default_at_the_upgrade_keeps_it(office):
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Replica, "feature_level", 10)
+        store_as_0_9(patch)
         await with_contractor(office)
         await add(office, "phone", "Gina")
     node = leader_of(office)

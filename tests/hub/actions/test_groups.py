@@ -7,10 +7,9 @@ from random import Random
 import pytest
 
 from nefia.hub.people import claim_mapping
-from nefia.node.replication.replica import Replica
 from nefia.state.commands import VouchForPerson
 from nefia.state.records import Identity
-from tests.hub.actions.office import ISSUER, OPENID, leader_of, refused, restrict
+from tests.hub.actions.office import ISSUER, OPENID, leader_of, refused, restrict, store_as_0_9
 
 pytestmark = pytest.mark.slow
 
@@ -69,7 +68,7 @@ async def test_a_device_before_the_first_sign_in_frees_nobody(office):
 async def ungrouped_person(office):
     """Return somebody whom 0.4.0 has left without a group, although he matches no entry."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Replica, "feature_level", 10)
+        store_as_0_9(patch)
         await restrict(office)
         office.configure(staff=STAFF)
         await (await office.sign_in("bob", "intern")).add_device("phone")

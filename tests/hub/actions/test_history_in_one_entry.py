@@ -68,12 +68,9 @@ async def details(office):
         (change_rules, ["guests of wg0 may reach", GAIN]),
     ],
 )
-@pytest.mark.parametrize("level", [10, 11])
-async def test_the_history_needs_no_later_entry(payroll, monkeypatch, change, expected, level):
+async def test_the_history_needs_no_later_entry(payroll, monkeypatch, change, expected):
     before = len(await details(payroll))
-    monkeypatch.setattr(Replica, "feature_level", level)
-    if level == 11:
-        monkeypatch.setattr(EventRecorder, "record", AsyncMock(return_value=False))
+    monkeypatch.setattr(EventRecorder, "record", AsyncMock(return_value=False))
 
     await change(payroll)
 

@@ -8,7 +8,7 @@ import pytest
 from attrs import evolve
 
 from nefia.base.errors import Conflict
-from nefia.node.replication.replica import Replica
+from tests.hub.actions.office import store_as_0_9
 from tests.hub.actions.payroll_policy import POLICY
 from tests.hub.actions.restoring import without_kernel  # noqa: F401
 
@@ -39,10 +39,8 @@ async def payroll_of(office):
     return (await office.tunnel("access"))["policy"]["names"]["payroll"]
 
 
-@pytest.mark.parametrize("level", [10, 11])
 @pytest.mark.parametrize("dry_run", [False, True])
-async def test_yesterdays_file_does_not_undo_a_command(office, monkeypatch, level, dry_run):
-    monkeypatch.setattr(Replica, "feature_level", level)
+async def test_yesterdays_file_does_not_undo_a_command(office, dry_run):
     await office.tunnel("access_apply", policy=POLICY)
     await move_payroll(office)
 
@@ -166,7 +164,7 @@ async def test_a_rule_that_the_portal_has_removed_does_not_come_back(office):
 
 async def test_after_an_upgrade_the_file_goes_on_but_undoes_no_earlier_move(office):
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Replica, "feature_level", 10)
+        store_as_0_9(patch)
         await office.tunnel("access_apply", policy=POLICY)
         await move_payroll(office)
     await office.tunnel("access_allow", group="staff", to=[LAB["to"]])

@@ -83,7 +83,7 @@ def who(setup: Setup, target: str, port: tuple[str, ...] | None, service: str) -
 @click.argument("group")
 @click.argument("to", nargs=-1, required=True, metavar="TARGET...")
 @port_option
-@list_option("--except", "TARGET", str, "Leave out these addresses, networks or names.")
+@list_option("--except", "TARGET", str, "Close these addresses, networks or names to the group.")
 @click.option("--reset-exceptions", is_flag=True, help="Drop the earlier exceptions of this rule.")
 @click.option("--comment", default="", metavar="TEXT", help="Why the rule is there.")
 @click.option(
@@ -102,6 +102,8 @@ def allow(setup: Setup, /, port: tuple[str, ...] | None, yes: bool, **asked: Any
 
     A TARGET is an address, a network, a name, `hub`, `peers`, `group:NAME`, `internet` or `any`.
     If the group has the rule already, that keeps its exceptions, and --except adds to them.
+    --except also narrows the group's other rules for these ports. It fails if an included group
+    would still open the address.
     """
     excluded = asked.pop("except")
     if excluded == ():  # An empty variable in a script must not open the whole target.

@@ -1,0 +1,120 @@
+"""After `allow GROUP TARGET --except X`, the group does not reach X."""
+
+from __future__ import annotations
+
+import shlex
+
+import pytest
+
+from nefia.base.errors import Conflict
+from tests.hub.actions.office import MEMBER_PORT, new_key
+from tests.hub.actions.restoring import without_kernel  # noqa: F401
+
+pytestmark = pytest.mark.slow
+
+OFFICE = "10.99.0.0/24"
+PAYROLL = "10.99.0.20"
+
+
+async def begin_with(office, *rules, **more):
+    policy = {"default": "none", "names": {"payroll": [PAYROLL]}, "rules": rules} | more
+    await office.tunnel("access_apply", policy=policy)
+
+
+def rule(group, to, ports="", excluded=()):
+    return {"group": group, "to": to, "ports": ports, "excluded": excluded}
+
+
+async def rules_of(office):
+    rules = (await office.tunnel("access"))["policy"]["rules"]
+    return {(it["group"], it["to"], it.get("ports", ""), *it.get("excluded", ())) for it in rules}
+
+
+async def reaching(office, to, *ports):
+    found = await office.tunnel("access_who", to=to, ports=ports)
+    return [each["members"]["group"] for each in found["groups"]]
+
+
+async def test_only_the_groups_own_rules_that_open_the_address_are_narrowed(office):
+    await begin_with(
+        office,
+        rule("staff", OFFICE),
+        rule("staff", "payroll", "443/tcp"),
+        rule("staff", "10.5.0.0/24"),
+        rule("finance", OFFICE),
+    )
+
+    await office.tunnel("access_allow", group="staff", to=["any"], excluded=["payroll"])
+
+    assert await reaching(office, "payroll") == ["finance"]
+    assert await rules_of(office) == {
+        ("staff", "any", "", "payroll"),
+        ("staff", OFFICE, "", "payroll"),
+        ("staff", "10.5.0.0/24", ""),
+        ("finance", OFFICE, ""),
+    }
+
+
+async def test_a_rule_for_other_ports_stays(office):
+    await begin_with(office, rule("staff", "payroll", "443/tcp"), rule("staff", OFFICE, "1-99/tcp"))
+    asked = {"group": "staff", "to": ["any"], "ports": ["22/tcp"], "excluded": ["payroll"]}
+
+    await office.tunnel("access_allow", **asked)
+
+    assert await reaching(office, "payroll", "22/tcp") == []
+    assert await reaching(office, "payroll", "443/tcp") == ["staff"]
+
+
+async def test_the_exception_holds_for_a_later_peer_and_after_a_failover(office):
+    standby, _ = MEMBER_PORT
+    await begin_with(office, rule("staff", "peers"), rule("staff", "hub"))
+    excluded = ["10.77.0.16/28", standby]
+
+    await office.tunnel("access_allow", group="staff", to=[OFFICE], excluded=excluded)
+    await office.tunnel("add", name="camera", public_key=new_key(), allowed_ips=["10.77.0.20"])
+
+    assert await reaching(office, "10.77.0.20") == []
+    assert ("staff", "hub", "", f"{standby}/32") in await rules_of(office)
+
+
+@pytest.mark.parametrize(
+    ("inherited", "remedy"),
+    [
+        (OFFICE, f"allow --service wg0 --except payroll base {OFFICE}"),
+        (PAYROLL, f"revoke --service wg0 base {PAYROLL}"),
+    ],
+)
+async def test_it_fails_if_an_included_group_opens_the_address(office, inherited, remedy):
+    await begin_with(
+        office, rule("base", inherited), rule("staff", OFFICE), includes={"staff": ["base"]}
+    )
+    before = await rules_of(office)
+    asked = {"group": "staff", "to": ["any"], "excluded": ["payroll"]}
+
+    with pytest.raises(Conflict, match="staff includes base") as raised:
+        await office.tunnel("access_allow", **asked)
+
+    assert await rules_of(office) == before
+    assert raised.value.hint.endswith(f"nefia tunnel access {remedy}")
+
+    verb, *_, group, to = shlex.split(remedy)
+    more = {"excluded": ["payroll"]} if verb == "allow" else {}
+    await office.tunnel(f"access_{verb}", group=group, to=[to], **more)
+    await office.tunnel("access_allow", **asked)
+    assert await reaching(office, "payroll") == []
+
+
+async def test_it_fails_if_an_included_group_would_open_the_address_after_a_failover(office):
+    standby, _ = MEMBER_PORT
+    await begin_with(office, rule("base", "hub"), includes={"staff": ["base"]})
+
+    with pytest.raises(Conflict, match="base may reach hub"):
+        await office.tunnel("access_allow", group="staff", to=["any"], excluded=[standby])
+
+
+async def test_a_policy_file_keeps_its_rules_as_they_are_written(office):
+    await begin_with(office, rule("staff", OFFICE), rule("staff", "any", excluded=["payroll"]))
+
+    assert await reaching(office, "payroll") == ["staff"]
+    [warning] = (await office.tunnel("access"))["warnings"]
+    assert "payroll" in warning
