@@ -5,7 +5,7 @@ once the others know it. Each node announces its level in the handshake, and `st
 explains how a level comes into force for the log.
 
 A command, a record, a later field and a call between members each declare their own level. The
-constants here are for all other behaviour that depends on a level. Those below `OLDEST_LEVEL`
+constants here are for all other behaviour that depends on a level. Those up to `OLDEST_LEVEL`
 matter only to stored data.
 
      1  before 0.2.0  sessions, the task queue, tenures and the history
@@ -25,15 +25,15 @@ matter only to stored data.
 CODED_LEVEL = 4
 """The history stores an event's code and data, instead of its sentence."""
 
-OLDEST_LEVEL = 10
+OLDEST_LEVEL = 11
 """The previous release's level. An older peer is refused, and older data is raised to it."""
 HOW_TO_UPGRADE = (
-    "upgrade all members to nefia 0.9.0 first, one release at a time; or stop nefia on all "
+    "upgrade all members to nefia 0.10.0 first, one release at a time; or stop nefia on all "
     "members, upgrade them, and start them again"
 )
 
 SAFE_DEFAULTS_LEVEL = 11
-"""A member knows the keys, commands and rules of 0.10.0, which refuse what 0.9.0 warned of."""
+"""An entry follows the rules of 0.10.0, which refuse what 0.9.0 warned of."""
 
 TRIALS_LEVEL = 12
 """A member knows the keys, commands and rules of 0.11.0, such as the trial of a pushed version."""

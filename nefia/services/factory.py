@@ -12,9 +12,7 @@ from attrs import frozen
 
 from nefia.api.remarks import Remark
 from nefia.api.remarks.portal import ServiceCannotStart
-from nefia.api.remarks.remark import KeyMissing
 from nefia.base.clock import NodeClock, sleep
-from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.base.streams import Network
 from nefia.config import ServiceConfig
 from nefia.node.node import Node
@@ -225,10 +223,7 @@ class ServiceFactory:
         yield from self.addresses.remarks()
         yield from self._data.remarks()
         yield from map(ServiceCannotStart, self._eligibility.problems)
-        are_keys_known = self._node.replica.feature_level >= SAFE_DEFAULTS_LEVEL
-        for each in self._eligibility.remarks():
-            if are_keys_known or not isinstance(each, KeyMissing):
-                yield each
+        yield from self._eligibility.remarks()
         yield from self._guard.remarks() if self._guard else ()
 
     async def _watch_for_strays(self) -> None:

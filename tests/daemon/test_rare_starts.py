@@ -3,29 +3,24 @@
 import os
 from pathlib import Path
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, MagicMock, Mock
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 from attrs import evolve
-from structlog.testing import capture_logs
 
 from nefia.admin import SERVICE_SOCKET_NAME
 from nefia.api.remarks.node import VirtualIpOnOtherLink
-from nefia.api.remarks.public_addresses import PublicMembers, PublicName
 from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, Permission
-from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.config.schema.grants import Grants
 from nefia.config.schema.services import CommandConfig
-from nefia.daemon import carrying_over, daemon, embedding, reload, service_sockets
+from nefia.daemon import daemon, embedding, reload, service_sockets
 from nefia.daemon.service_sockets import ServiceSockets
 from nefia.node.placement.member_health import Attachment
-from nefia.services.factory import ServiceFactory
 from nefia.services.virtual_ip import placement
 from tests.admin.gated import parsed
 from tests.config.pushed_files import configure
 from tests.config.workspace import loaded
-from tests.node.simulated import at_once
 
 MAILER = CommandConfig(name="mailer", run=("true",), queues=("mail",))
 
@@ -156,50 +151,3 @@ class TestTheSocketOfAService:
         assert not await is_granted("kv_get", key="other")
         for owner._guard in (SimpleNamespace(started={"other"}), None):
             assert not await is_granted("kv_get", key="mail/last")
-
-
-@pytest.mark.simulated
-class TestTheRecordOfOlderServices:
-    @pytest.fixture
-    def node(self, monkeypatch):
-        async def until(*_):
-            node.config.services = [SimpleNamespace(name=f"at {node.replica.feature_level}")]
-            node.replica.feature_level += 1
-
-        monkeypatch.setattr(trio.to_thread, "run_sync", at_once)
-        monkeypatch.setattr(carrying_over.carried_over, "read", lambda _: None)
-        monkeypatch.setattr(carrying_over.carried_over, "settle", Mock())
-        replica = SimpleNamespace(feature_level=SAFE_DEFAULTS_LEVEL - 2, until=until)
-        node = SimpleNamespace(replica=replica, leads=False, cluster_id="c1")
-        node.config = SimpleNamespace(path=None, services=[SimpleNamespace(name="first")])
-        return node
-
-    async def test_a_follower_records_only_the_names_from_before_the_upgrade(self, node):
-        await carrying_over._settle(node, lambda: node.config, None)
-        _, kept, only = carrying_over.carried_over.settle.call_args.args
-        assert ([*kept], only) == ([], {"first", f"at {SAFE_DEFAULTS_LEVEL - 2}"})
-
-    async def test_a_failure_to_write_it_does_not_end_the_daemon(self, node):
-        carrying_over.carried_over.settle.side_effect = Permission("the disk is full")
-        with capture_logs() as logs:
-            await carrying_over.keep_carried_over(node, lambda: node.config, None, None)
-        assert [each["reason"] for each in logs] == ["the disk is full"]
-
-    def test_it_has_the_services_of_each_version_that_is_whole(self, tmp_path, monkeypatch):
-        text = "services: [{name: old, kind: command, run: ['true']}]"
-        history = Mock(entries=lambda: [1, 2], bundle=Mock(side_effect=[Conflict("damaged"), 2]))
-        monkeypatch.setattr("nefia.config.push.history.History", lambda *_: history)
-        monkeypatch.setattr("nefia.config.push.plan.PushPlan.of", lambda *_: Mock(text=text))
-        kept = carrying_over._kept_services(configure(tmp_path), "c1")
-        assert [each.name for each in kept] == ["old"]
-
-
-@pytest.mark.parametrize(
-    ("level", "shown"), [(SAFE_DEFAULTS_LEVEL - 1, 1), (SAFE_DEFAULTS_LEVEL, 2)]
-)
-def test_a_missing_key_is_a_fault_only_once_all_members_know_it(level, shown):
-    faults = [PublicName("cluster.bind_addr", "n1", "11.0.0.1"), PublicMembers({})]
-    factory = MagicMock(_guard=None)
-    factory._node.replica.feature_level = level
-    factory._eligibility.remarks.return_value = faults
-    assert [*ServiceFactory._remarks(factory)] == faults[:shown]

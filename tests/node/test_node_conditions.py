@@ -361,8 +361,14 @@ async def with_retention(nursery: trio.Nursery, seconds: int, *others: str, **mo
     return nodes
 
 
+@pytest.fixture
+def level_10(monkeypatch):
+    for module in ("nefia.net.dialer", "nefia.node.replication.replica"):
+        monkeypatch.setattr(f"{module}.OLDEST_LEVEL", 10)
+
+
 @pytest.mark.release
-async def test_an_expiry_below_level_11_sends_no_all_clear(nursery: trio.Nursery) -> None:
+async def test_an_expiry_below_level_11_sends_no_all_clear(nursery, level_10) -> None:
     alone = await with_retention(nursery, 60, features=10)
     await run_task(alone, succeeds=False)
     await trio.sleep(150)
@@ -371,9 +377,7 @@ async def test_an_expiry_below_level_11_sends_no_all_clear(nursery: trio.Nursery
 
 
 @pytest.mark.release
-async def test_a_followers_late_report_makes_no_all_clear_of_an_expiry(
-    nursery: trio.Nursery,
-) -> None:
+async def test_a_followers_late_report_makes_no_all_clear_of_an_expiry(nursery, level_10) -> None:
     nodes = await with_retention(nursery, 60, "n2", "n3", features=10)
     reporting(nodes.up["n2"], example(ALERTING["tasks_dead"]))  # It lags, and still has the task.
     await run_task(nodes, succeeds=False)

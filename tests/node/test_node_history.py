@@ -161,8 +161,9 @@ async def test_an_older_node_gets_no_vote_in_a_newer_cluster(nodes: Cluster) -> 
     assert nodes.members() == {"n1": True}
 
 
-async def test_the_level_rises_once_the_last_voter_is_upgraded(nodes: Cluster) -> None:
+async def test_the_level_rises_once_the_last_voter_is_upgraded(nodes, monkeypatch) -> None:
     """Until then, no leader proposes an entry that an older node cannot read."""
+    monkeypatch.setattr(ChangeTogether, "level", FEATURES)
     nodes.settings = evolve(SETTINGS, features=OLDEST_LEVEL)
     await nodes.form("n1", "n2")
     nodes.settings = SETTINGS

@@ -12,7 +12,6 @@ from attrs import evolve
 from nefia.api.remarks.causes import FailedCheck
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import NoLeader, PeerUnreachable, Permission
-from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.config.data_places import Place, layout_of, places_by_service
 from nefia.raft.timing import first_of_next_epoch
 from nefia.services.data.acceptance import Acceptance
@@ -49,7 +48,7 @@ class Node:
         self.term = 1
         self.machine = site.driver.machine
         self.configuration = SimpleNamespace(ids=set(NAMES), voters=NAMES)
-        self.replica = SimpleNamespace(feature_level=SAFE_DEFAULTS_LEVEL, until=self._until)
+        self.replica = SimpleNamespace(until=self._until)
         self.calls = SimpleNamespace(serve=self._serve, ask=self._ask)
         self.placement_requests = SimpleNamespace(commit_unless=site.commit_unless)
         self.history = SimpleNamespace(record=site.record)
@@ -152,8 +151,6 @@ async def pinned(site):
 async def test_a_node_that_cannot_record_anything_says_why(site):
     site.n2.may_lead = False
     assert "a witness runs no service" in await refusal(site.n2.accept(ROWS))
-    site.n3.replica.feature_level -= 1
-    assert "upgrade all members" in await refusal(site.n3.accept(ROWS))
     assert "does not see the token" in await refusal(site.n1.accept(ROWS, is_marked=False))
     site.n1.leader_id = None
     with pytest.raises(NoLeader):

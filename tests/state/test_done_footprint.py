@@ -2,7 +2,7 @@
 
 import pytest
 
-from nefia.base.feature_levels import OLDEST_LEVEL, SAFE_DEFAULTS_LEVEL
+from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.state import commands as c
 from tests.state.dying import at_level
 from tests.state.filling import limited, reloaded, used
@@ -18,7 +18,9 @@ def finish(driver, worker="worker"):
     return used(driver) - before
 
 
-@pytest.mark.parametrize(("level", "size"), [(OLDEST_LEVEL, 1292), (SAFE_DEFAULTS_LEVEL, 716)])
+@pytest.mark.parametrize(
+    ("level", "size"), [(SAFE_DEFAULTS_LEVEL - 1, 1292), (SAFE_DEFAULTS_LEVEL, 716)]
+)
 def test_what_an_empty_done_task_counts(level, size):
     driver = at_level(level, limited())
     finish(driver)
@@ -33,7 +35,7 @@ def test_the_first_task_of_each_worker_counts_its_name_too():
 
 
 def test_an_upgrade_recounts_the_tasks_and_their_retention_frees_all():
-    driver = at_level(OLDEST_LEVEL, limited())
+    driver = at_level(SAFE_DEFAULTS_LEVEL - 1, limited())
     for name in "aab":
         finish(driver, name)
     before = used(driver)

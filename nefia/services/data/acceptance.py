@@ -21,8 +21,7 @@ from attrs import frozen
 from nefia.api.history import DataAccepted
 from nefia.api.remarks.data import DataLeft
 from nefia.base.caller import caller_user, set_caller
-from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NewerFormat, NoLeader
-from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
+from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NoLeader
 from nefia.base.text import listed
 from nefia.config.data_places import Place, layout_of
 from nefia.net.call import Call
@@ -93,16 +92,12 @@ class Recorded:
     pass
 
 
-_LEVEL = SAFE_DEFAULTS_LEVEL
-LOOK = Call(110, Look, Seen, level=_LEVEL, witness_may_ask=False)
-COMPARE = Call(
-    111, Compare, Digest, level=_LEVEL, max_bytes=16 * 1024, witness_may_ask=False, waits=True
-)
+LOOK = Call(110, Look, Seen, witness_may_ask=False)
+COMPARE = Call(111, Compare, Digest, max_bytes=16 * 1024, witness_may_ask=False, waits=True)
 RECORD = Call(
     112,
     Record,
     Recorded,
-    level=_LEVEL,
     max_bytes=MAX_REQUEST_BYTES,
     witness_may_ask=False,
     changes=True,
@@ -133,8 +128,6 @@ class Acceptance:
         node = self._node
         if not node.may_lead:
             raise InvalidArgument("a witness runs no service", hint="run this on a server")
-        if node.replica.feature_level < SAFE_DEFAULTS_LEVEL:
-            raise NewerFormat("a member does not know data yet", hint="upgrade all members first")
         declared = await self._keeper.declared()
         lease = node.machine.service_lease
         local = {name: local[name] for name in layout if name in local}

@@ -120,7 +120,7 @@ async def test_the_upgrade_changes_no_access_and_names_what_deserves_a_look(unfo
         later = {"copies_nothing", "is_unmapped"}.intersection(command.__struct_fields__)
         return replace(command, **dict.fromkeys(later, False))
 
-    with at_level(cluster, OLDEST_LEVEL), rewriting_commands(as_in_0_4_0):
+    with at_level(cluster, OLDEST_LEVEL - 1), rewriting_commands(as_in_0_4_0):
         await cluster.form("n1")
         await restrict(office)
         office.configure(groups=())

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from attrs import evolve
 
-from nefia.base.errors import Conflict, NewerFormat
+from nefia.base.errors import Conflict
 from nefia.state.cluster.data import DataRecord, noting_start
 from tests.config.pushed_files import open_directory as open_directory
 from tests.node.push.machines import machines as machines
@@ -77,13 +76,4 @@ async def test_no_older_service_takes_a_removed_ones_directory_as_local_data(mac
     machines.edit("n1", "first")
     add_service(machines, f"accept_local_data: [{path}]", name="jobs")
     with pytest.raises(Conflict, match="jobs may be shop under another name"):
-        await machines.check("n1")
-
-
-async def test_older_members_are_not_pushed_the_keys(machines):
-    machines.settings = evolve(machines.settings, features=10)
-    await machines.form("n1", "n2")
-    await machines.until(lambda: machines.starts)
-    add_service(machines, "accept_local_data: []")
-    with pytest.raises(NewerFormat, match="does not know accept_local_data"):
         await machines.check("n1")

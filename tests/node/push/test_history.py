@@ -16,7 +16,6 @@ from nefia.base.errors import (
     Conflict,
     DataDamaged,
     InvalidConfiguration,
-    NewerFormat,
     NoQuorum,
     Permission,
 )
@@ -401,13 +400,3 @@ async def test_a_rollback_names_the_kept_version_with_a_file_that_stays_deleted(
     assert [name for name in changes if "rollback 1.1 on this" in changes[name][-1]] == ["n2"]
     await three.push("n2", "1.1")
     assert own.read_text() == "only here"
-
-
-async def test_older_members_are_never_pushed_a_newer_key(machines):
-    machines.settings = evolve(machines.settings, features=10)
-    await machines.form("n1", "n2")
-    await machines.until(lambda: machines.starts)
-    with (machines.directory("n1") / "nefia.yaml").open("a") as file:
-        file.write("  - {name: jobs, kind: command, run: ['true'], accept_unfenced: true}\n")
-    with pytest.raises(NewerFormat, match="does not know accept_unfenced"):
-        await machines.check("n1")

@@ -5,12 +5,9 @@ from unittest.mock import AsyncMock
 
 import pytest
 import trio
-from attrs import evolve
 
-from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, PeerUnreachable
-from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
+from nefia.base.errors import Conflict, NefiaError, PeerUnreachable
 from nefia.config.data_places import Place
-from nefia.config.files.data import SQLITE_HEADER
 from nefia.config.push.store import Version
 from nefia.provisioning.push import messages, requirements, sender
 from nefia.provisioning.push.collector import Collector
@@ -20,26 +17,6 @@ from tests.config.pushed_files import configure
 from tests.config.pushed_files import open_directory as open_directory
 from tests.node.push.machines import machines as machines
 from tests.state.dying import at_level
-
-
-@pytest.mark.slow
-async def test_a_repeated_push_is_needless_but_no_rollback_reaches_data(machines, monkeypatch):
-    """A member's older nefia would overwrite that data."""
-    monkeypatch.setattr("nefia.config.files.writer.submit", lambda *_, **__: None)
-    machines.settings = evolve(machines.settings, features=SAFE_DEFAULTS_LEVEL - 1)
-    await machines.form("n1")
-    await machines.until(lambda: machines.starts)
-    directory = machines.directory("n1") / "app"
-    directory.mkdir()
-    with (machines.directory("n1") / "nefia.yaml").open("a") as file:
-        file.write(f"  - {{name: app, kind: command, run: ['true'], files: [{directory}]}}\n")
-    await machines.push("n1")
-    assert (await machines.check("n1")).unchanged
-
-    (directory / "shop.db").write_bytes(SQLITE_HEADER)
-    with pytest.raises(InvalidConfiguration, match="would not spare it") as refusal:
-        await machines.check("n1", rollback_of="1")
-    assert "nefia config diff --show-secrets files 1" in refusal.value.hint
 
 
 @pytest.mark.slow
