@@ -39,7 +39,7 @@ from nefia.base.text import listed, printable
 from nefia.cli import config_history
 from nefia.cli.confirmation import confirm
 from nefia.cli.framework import Group, Setup, pass_setup
-from nefia.cli.old_daemon import require_upgradable
+from nefia.cli.old_daemon import checks_before_upgrade, require_upgradable
 from nefia.cli.options import yes_option
 from nefia.cli.output import line, note, show
 from nefia.cli.provider_preview import show_left_behind
@@ -88,8 +88,8 @@ def check(setup: Setup, file: str | None) -> None:
 
     if file is not None:
         setup.config = file
-    config = setup.load()
     require_upgradable(setup)
+    config = setup.load(*checks_before_upgrade(setup))
     _require_usable_env_files(config)
     lacks = _require_no_mistakes(config)
     _require_no_machine_faults(setup, config)

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
 
     from nefia.api.cluster import Via
     from nefia.config import Config
+    from nefia.config.validation.findings import Check
 
 
 SLOW_SECONDS = 150.0
@@ -96,16 +97,22 @@ class Setup:
         """Return the admin socket's path. Raises InvalidConfiguration and Permission."""
         return self.socket or socket_for_client(state_dir=self.state_dir, config=self.config)
 
-    def load(self) -> Config:
+    def load(self, *further_checks: Check) -> Config:
         """Load and validate nefia.yaml. Raises InvalidConfiguration and Permission."""
-        return self.load_from(require_config(self.config, os.environ))
+        return self.load_from(require_config(self.config, os.environ), *further_checks)
 
-    def load_from(self, path: Path) -> Config:
+    def load_from(self, path: Path, *further_checks: Check) -> Config:
         """Like `load`, for the file at `path`."""
         from nefia.config import load
 
         is_root = os.geteuid() == 0
-        return load(path, state_dir=self.state_dir, environ=os.environ, is_root=is_root)
+        return load(
+            path,
+            state_dir=self.state_dir,
+            environ=os.environ,
+            is_root=is_root,
+            further_checks=further_checks,
+        )
 
     def load_cluster(self) -> Config:
         """Like `load`, but raise NotInitialized if `cluster.enabled` is false."""

@@ -1,27 +1,73 @@
-"""Stops a rolling upgrade that would skip a release, before it has stopped a daemon."""
+"""What `config check` asks of a daemon of an earlier release, before an upgrade has stopped it."""
 
 from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 import nefia
 from nefia.admin.client import AdminClient
 from nefia.base.errors import NefiaError, NewerFormat
-from nefia.base.feature_levels import HOW_TO_UPGRADE, OLDEST_LEVEL
+from nefia.base.feature_levels import HOW_TO_UPGRADE, NEWEST_LEVEL, OLDEST_LEVEL
 from nefia.cli.framework import Setup
+
+if TYPE_CHECKING:
+    from nefia.config import Config
+    from nefia.config.validation.findings import Check, Finding
 
 ANSWER_SECONDS = 5.0
 
 
+def status_before_upgrade(setup: Setup) -> dict[str, Any] | None:
+    """Return the running daemon's status as JSON, if its cluster is below this version's level.
+
+    That is so until the last voter is upgraded. Otherwise, or if no daemon answers, return None.
+    """
+    status = _ask(setup, "status")
+    return status if status and status["feature_level"] < NEWEST_LEVEL else None
+
+
+def _ask(setup: Setup, action: str) -> dict[str, Any] | None:
+    """An old daemon's answers need not fit today's types."""
+    try:
+        with AdminClient(setup.socket_path()) as client:
+            return client.call(action, timeout=ANSWER_SECONDS)
+    except NefiaError:
+        return None
+
+
+def checks_before_upgrade(setup: Setup) -> list[Check]:
+    """Return the checks that nefia.yaml has to pass only before an upgrade.
+
+    Their findings come in one error with all other mistakes, so that one push can cure them all.
+    """
+    status = status_before_upgrade(setup)
+    if status is None:
+        return []
+    return [partial(_check_public_members, status)]
+
+
+def _check_public_members(status: dict[str, Any], config: Config) -> Iterator[Finding]:
+    """0.10.0 has let its older members use public addresses. This version would shut them out."""
+    from nefia.config.validation.findings import Finding
+
+    for fault in status.get("faults", ()) if config.cluster.refuses_public_addresses else ():
+        if fault["code"] == "public_members":
+            yield Finding(
+                ("cluster.tls_enabled",),
+                f"is missing, and {fault['message']}. This version would refuse them; set up mTLS "
+                "(docs/operate/certificates.md). Only if a firewall admits nobody but the members, "
+                "write tls_enabled: false on each",
+            )
+
+
 def require_upgradable(setup: Setup) -> None:
     """Raise NewerFormat if this version would refuse some of the running daemon's peers."""
-    try:
-        # An old daemon's answers need not fit today's types.
-        with AdminClient(setup.socket_path()) as client:
-            level = client.call("status", timeout=ANSWER_SECONDS)["feature_level"]
-            if level >= OLDEST_LEVEL:
-                return
-            members = client.call("members", timeout=ANSWER_SECONDS)["members"]
-    except NefiaError:
+    status = status_before_upgrade(setup)
+    if status is None or (level := status["feature_level"]) >= OLDEST_LEVEL:
         return
+    members = (_ask(setup, "members") or {}).get("members", ())
     is_upgraded = any(
         each["local"] and each.get("version") == nefia.__version__ for each in members
     )

@@ -29,11 +29,19 @@ from nefia.config.schema.top_level import (
 if TYPE_CHECKING:
     from nefia.config.parsing.reader import Values
     from nefia.config.schema.services import ServiceConfig
+    from nefia.config.validation.findings import Check
 
 T = TypeVar("T")
 
 
-def load(path: Path, *, state_dir: str | None, environ: Environment, is_root: bool) -> Config:
+def load(
+    path: Path,
+    *,
+    state_dir: str | None,
+    environ: Environment,
+    is_root: bool,
+    further_checks: Iterable[Check] = (),
+) -> Config:
     """Read and validate the file at `path`. `state_dir` is the value of `--state-dir`.
 
     Raises InvalidConfiguration with all errors at once, and Permission if the file is unreadable.
@@ -44,7 +52,7 @@ def load(path: Path, *, state_dir: str | None, environ: Environment, is_root: bo
     report = Report(path)
     values = read_file(path, report)
     config = _with_origins(_build(values, path, state_dir, environ, is_root), values)
-    check(config, report, is_root=is_root)
+    check(config, report, is_root=is_root, further=further_checks)
     if report.mistakes:
         raise report.error()
     return config
