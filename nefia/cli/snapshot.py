@@ -331,8 +331,9 @@ def _about_fill(summary: Summary) -> str:
         f"This cluster has never had a device, so it would take the snapshot's VPN: {len(devices)} "
         f"devices, {counts.get('person', 0)} people, the access rules of "
         f"{counts.get('tunnel_access', 0)} tunnels and the DNS of {counts.get('tunnel_dns', 0)}. "
-        "The people, rules and settings that it has already would stay. Devices that were removed "
-        "after the snapshot would work again."
+        "Devices that were removed after the snapshot would work again. The people, settings and "
+        "rules that this cluster has already would stay, also the rules of nefia setup; nefia "
+        "snapshot inspect FILE --policy prints the snapshot's."
     )
 
 

@@ -80,6 +80,7 @@ from nefia.state.tables import DIGEST_BYTES, DIGEST_MODULUS, hash_sum
 from nefia.state.tunnels.approvals import Approvals
 from nefia.state.tunnels.connection_log import room_bytes
 from nefia.state.tunnels.dns import set_dns
+from nefia.state.tunnels.holders import add_device
 from nefia.state.tunnels.moves import move_person
 from nefia.state.tunnels.passkeys import Passkeys
 from nefia.state.tunnels.peers import Tunnels, find_conflict
@@ -258,6 +259,7 @@ class Machine:
             commands.RenewDevices: visitors.renew,
             commands.ChangePerson: people.change,
             commands.VouchForPerson: people.vouch,
+            commands.AddDeviceOfPerson: lambda command, now: add_device(tunnels, command, now),
             commands.AssignDevice: people.assign,
             commands.ChangeTogether: _weakly(self._change_together),
             commands.ChangeWithHistory: _weakly(self._change_with_history),

@@ -58,7 +58,8 @@ class Desk:
 
 
 def a_loaner_whose_file_was_never_used(desk: Desk) -> None:
-    desk.hands_out("loaner-1 --owner Bob")
+    desk.hands_out("loaner-1")
+    desk.does("tunnel set loaner-1 --owner Bob")
     desk.fails("tunnel set loaner-1 --owner Carl", "Bob may have a copy")
     desk.fails("tunnel set loaner-1 --unset owner", "Bob may have a copy")
     desk.sees_it_work()
@@ -70,7 +71,8 @@ def a_loaner_whose_file_was_never_used(desk: Desk) -> None:
 
 def a_leaver_who_is_only_a_label(desk: Desk) -> None:
     desk.does("person add Hanna")
-    desk.hands_out("pc-20 --owner Hanna")
+    desk.hands_out("pc-20")
+    desk.does("tunnel set pc-20 --owner Hanna")
     desk.fails("person set Hanna --group guests", "pc-20")
     desk.fails("person delete Hanna --yes", "pc-20")
     desk.fails("person remove Hanna", "pc-20")
@@ -79,13 +81,14 @@ def a_leaver_who_is_only_a_label(desk: Desk) -> None:
     desk.does("person delete Hanna --yes")
     desk.fails("tunnel set pc-20 --owner Ivo", "Hanna may have a copy")
     desk.fails("tunnel enable pc-20", "only a label")
-    desk.fails("tunnel add pc-21 --owner Hanna", "only a label")
+    desk.fails("tunnel add pc-21 --owner Hanna", "is suspended")
     assert not desk.old_file_works()
 
 
 def a_leaver_who_is_only_a_login_or_a_name(desk: Desk) -> None:
     desk.does("person add 'Yara Nix'")
-    desk.does("tunnel add pc-30 --owner ynix@example.com")
+    desk.does("tunnel add pc-30")
+    desk.does("tunnel set pc-30 --owner ynix@example.com")
     desk.hands_out("yaras-phone")
     desk.fails("person remove 'Yara Nix'", "pc-30, yaras-phone")
     desk.sees_it_work()
@@ -128,3 +131,13 @@ def test_no_change_of_name_lets_a_former_users_file_in(site: Site):
     a_leaver_who_is_only_a_login_or_a_name(desk)
     an_expired_loaner(desk)
     an_expired_guest(desk)
+
+
+def test_the_manuals_devices_stop_when_their_person_leaves(site: Site):
+    desk = Desk(site)
+    desk.does("person add Bert")
+    for who, whose in {"anna@example.org": "--owner", "Bert": "--person"}.items():
+        desk.hands_out(f"laptop {whose} {who} --group staff")
+        desk.sees_it_work()
+        desk.does(f"person remove {who}")
+        assert not desk.old_file_works()

@@ -61,7 +61,7 @@ def test_a_rotated_key_is_cut_off_on_every_hub_and_the_new_file_works(site: Site
     assert abs(ends[1] - ends[0]) < timedelta(minutes=1), "a failover stops cluster time"
     history = office.follower().cli("cluster", "history").stdout
     assert history.count("has a new key") == 2
-    assert "Keller" not in history
+    assert "the person Anna Keller" in history
     assert "Keller" not in json.dumps(site.leader().status())
     written = read_tunnel_file(second)
     assert written.peers[0].preshared_key != read_tunnel_file(first).peers[0].preshared_key

@@ -10,7 +10,8 @@ from tests.portal.web import *  # noqa: F403
 
 async def test_an_administrator_renews_an_expired_device(web):
     admin = await web.admin()
-    await web.office.tunnel("add", name="tablet", public_key=new_key(), expires="1s", owner="old")
+    await web.office.tunnel("add", name="tablet", public_key=new_key(), expires="1s")
+    await web.office.label("tablet", "old")
     await web.office.ask("person_add", name="Carl")
     await web.office.ask("person_assign", service="wg0", name="tablet", who="Carl", keep_key=True)
     await trio.sleep(3)

@@ -39,8 +39,11 @@ def in_days(days: int) -> str:
     return f"{datetime.now(UTC) + timedelta(days):%Y-%m-%d}"
 
 
-async def add(web, name: str = "tablet", **params) -> str:
+async def add(web, name: str = "tablet", owner: str = "", **params) -> str:
+    """Add a machine. `owner` is only its label."""
     await web.office.tunnel("add", name=name, public_key=(key := new_key()), **params)
+    if owner:
+        await web.office.label(name, owner)
     return key
 
 

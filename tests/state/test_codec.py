@@ -200,6 +200,9 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     ),
     c.SetAccess("wg0", wire_records.POLICY, "3d", "2e", "", "file", "7c", 1_800_000_000),
     c.RecordClaimMapping(wire_records.MAPPING),
+    c.AddDeviceOfPerson(
+        c.AddTunnelPeerV4("wg0", "pc", "k=", group="g"), wire_records.IDENTITY, "A"
+    ),
     c.ChangeWithHistory(
         (c.AddTunnelPeerV4("wg0", "laptop", "k=", group="staff"),),
         (c.RecordEvent("tunnel", "n1", 2, "changed", "", 7),),

@@ -127,6 +127,9 @@ GOOD: list[Command] = [
     commands.VouchForPerson(GRANT.holder, "Anna", None),
     commands.ChangeWithHistory((commands.VouchForPerson(GRANT.holder, "Anna", None),) * 2, ()),
     commands.AssignDevice("wg0", "A" * 43 + "=", None),
+    commands.AddDeviceOfPerson(
+        commands.AddTunnelPeerV4("wg0", "pc", "A" * 43 + "="), GRANT.holder, "Anna"
+    ),
     commands.RenewDevices(GRANT.hash, (), 1, ""),
     commands.ClaimOldestTasks("worker", "", "", limits.MIN_LEASE_MS, 1),
     RetryTask("1"),

@@ -20,6 +20,9 @@ VALID = (
     commands.ChangePerson(Identity.local("a"), "a", "staff", unset=("expires",), by=HASH),
     commands.VouchForPerson(Identity.local("a"), "a", "staff", ("it",)),
     commands.AssignDevice("wg0", key("a"), Identity.local("a"), HASH),
+    commands.AddDeviceOfPerson(
+        commands.AddTunnelPeerV4("wg0", "a", key("a")), Identity.local("a"), "a"
+    ),
     commands.RenewDevices(HASH, (key("a"),), 1_000, "staff"),
     commands.MarkUnchecked((Identity("i", "s"),)),
     commands.ClearUnchecked((Identity("i", "s"),)),

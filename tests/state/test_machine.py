@@ -320,6 +320,9 @@ STRANGE: list[Command] = [
     commands.VouchForPerson(GRANT.holder, NO_TEXT, NO_TEXT),
     commands.ChangeWithHistory((commands.VouchForPerson(GRANT.holder, NO_TEXT, NO_TEXT),), ()),
     commands.AssignDevice(NO_TEXT, NO_TEXT, None),
+    commands.AddDeviceOfPerson(
+        commands.AddTunnelPeerV4(NO_TEXT, NO_TEXT, NO_TEXT), GRANT.holder, NO_TEXT
+    ),
     commands.RenewDevices(GRANT.hash, (NO_TEXT,), HUGE, NO_TEXT),
     commands.RevokeGrants(NO_TEXT),
     commands.RecordSightings((PeerSighting(NO_TEXT, NO_TEXT, NO_TEXT, HUGE),)),

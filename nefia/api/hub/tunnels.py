@@ -166,7 +166,7 @@ class Peer(Traffic, kw_only=True):
     expires_at: str | None
     """When it is no longer admitted."""
     owner: str | None = None
-    """Whose device it is."""
+    """Its owner label, or else the name of its person."""
     group: str | None = None
     """Its group, or `(lost)` if it reaches nothing until it gets one."""
     client: Client = Client()
@@ -264,13 +264,23 @@ class TunnelAdd(NewPeer, Change[PeerResult]):
     default."""
     if_needed: bool = False
     """Change nothing if a peer that is not removed has this name or key, and say how it differs."""
-    owner: Owner = ""
-    group: GroupName = ""
+    owner: Annotated[str, Meta(max_length=MAX_OWNER_CHARACTERS)] = ""
+    """Like `person`, for the guest with exactly this name or address, who is added if need be."""
+    group: str = ""
+    """The group of a machine. For a person's device it must be that person's group, or becomes the
+    group of a guest who has none."""
     client: ClientParams | None = None
     """Its own settings, which take the place of the tunnel's defaults."""
     unset: Unset = ()
+    person: Annotated[str, Meta(max_length=MAX_OWNER_CHARACTERS)] = ""
+    """Whose device it is: a person's id, or a name or subject that only one person has. Without
+    this or `owner`, the peer is a machine, which no person's suspension ends."""
+    is_namesake: bool = False
+    """The new guest `owner` is somebody else than the known people whose names are alike."""
 
     def check(self) -> Self:
+        if self.person and self.owner:
+            raise InvalidArgument('"person" and "owner" exclude each other', hint="omit one")
         if self.expires is not None and not self.expires.ms:
             raise InvalidArgument('"expires" must be more than 0', hint="omit it for no expiry")
         check_change(

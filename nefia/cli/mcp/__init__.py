@@ -24,7 +24,13 @@ def mcp() -> None:
 @click.option(
     "--no-membership",
     is_flag=True,
-    help="Offer every tool but init, add_peer and remove_peer.",
+    help="Do not offer init, add_peer and remove_peer.",
+)
+@click.option(
+    "--add-devices",
+    "adds_devices",
+    is_flag=True,
+    help="Also offer tunnel.add, with which the agent lets a person's device into the VPN.",
 )
 @click.option(
     "--tool-names",
@@ -36,7 +42,11 @@ def mcp() -> None:
 )
 @pass_setup
 def serve(
-    setup: Setup, read_only: bool, no_membership: bool, names: Literal["dotted", "underscore"]
+    setup: Setup,
+    read_only: bool,
+    no_membership: bool,
+    adds_devices: bool,
+    names: Literal["dotted", "underscore"],
 ) -> None:
     """Run an MCP server on stdin and stdout, whose tools query and manage the cluster."""
     if find_spec("mcp") is None:
@@ -48,4 +58,12 @@ def serve(
     from nefia.cli.mcp.server import build, serve  # It takes a second to import.
 
     setup.via = "MCP"
-    serve(build(setup, read_only=read_only, no_membership=no_membership, names=names))
+    serve(
+        build(
+            setup,
+            read_only=read_only,
+            no_membership=no_membership,
+            adds_devices=adds_devices,
+            names=names,
+        )
+    )

@@ -29,7 +29,7 @@ from nefia.api import (
     status,
 )
 from nefia.api.docstrings import field_doc
-from nefia.api.hub import people
+from nefia.api.hub import people, tunnels
 from nefia.base.text import nesting
 
 NOTICE = (
@@ -215,6 +215,8 @@ KeyValuePage = _listed(kv.KeyValuePage, "entries", _with_texts(kv.KeyValue, "key
 _Person = _with_texts(people.Person, "name", "subject", "former_names")
 PersonPage = _listed(people.PersonPage, "people", _Person)
 OnePerson = _model(people.PersonDetail, Answer, "changed", person=_Person)
+_Peer = _with_texts(tunnels.Peer, "name", "owner")
+AddedDevice = _model(tunnels.PeerResult, Answer, "changed", "in_effect", peer=_Peer)
 _ShownKeyValue: Any = _with_texts(
     kv.OneKeyValue, "key", "value", max_characters=MAX_SHOWN_CHARACTERS
 )

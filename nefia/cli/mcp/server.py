@@ -77,7 +77,7 @@ def _no_such_tool(name: str) -> NefiaError:
     if any(name == tool_name(tool.name, names) for tool in TOOLS for names in get_args(ToolNames)):
         return Permission(
             f"{name} is not available: this server runs with --read-only or --no-membership, or "
-            "uses other tool names",
+            "without --add-devices, or uses other tool names",
             hint="list the tools, and ask the operator for anything that they cannot do",
         )
     return UnknownAction(f"there is no tool {name!r}", hint="list the tools")
@@ -101,10 +101,15 @@ def _error_result(error: NefiaError, unused: Container[str] = ()) -> CallToolRes
 
 
 def build(
-    admin: Admin, *, read_only: bool, names: ToolNames, no_membership: bool = False
+    admin: Admin,
+    *,
+    read_only: bool,
+    names: ToolNames,
+    no_membership: bool = False,
+    adds_devices: bool = False,
 ) -> Server:
     """Build the server. The tools that the options forbid are hidden and refused."""
-    gateway = DaemonGateway(admin, read_only, no_membership)
+    gateway = DaemonGateway(admin, read_only, no_membership, adds_devices)
     listed = [tool for tool in TOOLS if not gateway.forbidding_option(tool.declared)]
     named = partial(tool_name, names=names)
     server = Server(

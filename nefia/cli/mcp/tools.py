@@ -18,7 +18,7 @@ from nefia.admin.verdict import Verdict, ask_verdict
 from nefia.api import cluster, conditions, kv, queue, service_logs, sessions
 from nefia.api.action import Access, Request
 from nefia.api.certificates import CertificateSurvey
-from nefia.api.hub import people
+from nefia.api.hub import people, tunnels
 from nefia.api.members import Transferred
 from nefia.api.status import Status
 from nefia.base.errors import Conflict, NefiaError, Permission
@@ -69,6 +69,7 @@ class DaemonGateway:
     admin: Admin
     read_only: bool
     no_membership: bool = False
+    adds_devices: bool = False
     _slots: trio.CapacityLimiter = field(factory=lambda: trio.CapacityLimiter(MAX_CALLS_AT_ONCE))
 
     async def ask(self, request: Request[R], **options: Unpack[CallOptions]) -> Answer[R]:
@@ -90,6 +91,8 @@ class DaemonGateway:
             return "--read-only"
         if self.no_membership and (action.access is Access.MEMBERS or action is cluster.Init):
             return "--no-membership"
+        if action is tunnels.TunnelAdd and not self.adds_devices:
+            return "no --add-devices"
         return ""
 
     def require(self, action: type[Request[Any]]) -> None:
@@ -172,6 +175,9 @@ _OwnServices: TypeAlias = Annotated[
 ]
 _Limit: TypeAlias = Annotated[
     int, Field(ge=1, le=200, description="The maximum number of records to return.")
+]
+_Holder: TypeAlias = Annotated[
+    str, Field(min_length=1, description="The id of the person whose device it is.")
 ]
 _Local: TypeAlias = Annotated[
     bool, Field(description="Read this node's own state, which needs no leader but may be stale.")
@@ -414,6 +420,18 @@ TOOLS = (
         people.PersonList,
         models.PersonPage,
         ("search", "state", "limit", "cursor"),
+    ),
+    Tool(
+        "tunnel.add",
+        "Add a person's VPN device",
+        "Admit a device to the VPN by its public key, as a known person's. It has that person's "
+        "group, and stops when they leave.\n\nThis lets whoever has the key into the network. Use "
+        "only a key and a person that the operator has named.",
+        tunnels.TunnelAdd,
+        models.AddedDevice,
+        ("name", "public_key", "person", "service"),
+        CREATES,
+        redefines={"person": (_Holder, ...)},
     ),
     Tool(
         "person.rename",

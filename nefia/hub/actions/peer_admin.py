@@ -41,7 +41,7 @@ from nefia.api.hub.tunnels import (
     TunnelSetDefaults,
 )
 from nefia.api.services import Traffic
-from nefia.base.errors import NefiaError
+from nefia.base.errors import NefiaError, NewerFormat
 from nefia.base.text import MAX_LISTED_KEYS
 from nefia.hub import former_values
 from nefia.hub.actions.regrouping import GroupChange, peer_in
@@ -57,10 +57,12 @@ from nefia.hub.peers.peer_directory import (
     PeerDirectory,
     protected_networks,
 )
-from nefia.hub.people import labels
-from nefia.hub.people.listing import Roster
+from nefia.hub.people import holder, labels
+from nefia.hub.people.events import events_of_addition
+from nefia.hub.people.listing import Roster, find_person
 from nefia.hub.service import Tunnel
 from nefia.state.commands import (
+    AddDeviceOfPerson,
     AddTunnelPeer,
     AddTunnelPeerV4,
     Command,
@@ -69,9 +71,11 @@ from nefia.state.commands import (
     SetKeyDisabled,
 )
 from nefia.state.records import Outcome, PeerState, TunnelOutcome, unless_refused
-from nefia.state.tunnels import rule
+from nefia.state.tunnels import holders, rule
+from nefia.state.tunnels.together import excerpt
 
 Commit: TypeAlias = Callable[[Command, str, Sequence[Happening]], Awaitable[Outcome]]
+PeerCommand: TypeAlias = AddTunnelPeer | RemoveTunnelPeer | RotateTunnelKey
 Verb: TypeAlias = Literal["added", "changed", "removed"]
 
 
@@ -98,7 +102,11 @@ class PeerAdmin:
         return await self._hubs.context.commit(command, request_id)
 
     @performs(TunnelAdd)
-    async def add(self, request: TunnelAdd) -> PeerResult:
+    async def tunnel_add(self, request: TunnelAdd) -> PeerResult:
+        return await self.add(request, binds=bool(request.person or request.owner))
+
+    async def add(self, request: TunnelAdd, *, binds: bool = False) -> PeerResult:
+        """With `binds`, the peer is a device of the request's `person` or `owner`."""
         async with self._hubs.adding:
             tunnel, directory = await self._hubs.find_as_leader(request.service)
             asked = await self._hubs.in_thread(
@@ -106,11 +114,44 @@ class PeerAdmin:
             )
             if request.if_needed and (found := await self._existing(tunnel, directory, asked)):
                 return found
+            if binds:
+                record = directory.records.get(asked.public_key)
+                if record is None or record.is_removed or record.is_undone:
+                    return await self._add_for_person(tunnel, directory, asked)
+                peer = directory.of_record(record)
+                roster = Roster.of(self._hubs)
+                asked = await self._hubs.in_thread(lambda: holder.as_update(asked, peer, roster))
             command = await self._addition(tunnel, directory, asked)
             if not self._has_person:
                 await self._check_owner(directory, command, request.request_id)
             await RuleAdmin(self._hubs).restrict_new_hub(directory, asked.client)
             return await self._add(tunnel, directory, asked, command, request.request_id)
+
+    async def _add_for_person(
+        self, tunnel: Tunnel, directory: PeerDirectory, asked: TunnelAdd
+    ) -> PeerResult:
+        hubs = self._hubs
+        if self._node.replica.feature_level < AddDeviceOfPerson.level:
+            raise NewerFormat(
+                "a member runs nefia 0.10 or older, which cannot add a device for a person",
+                changed=False,
+                hint="upgrade all members first",
+            )
+        roster = Roster.of(hubs)
+        services = [*tunnel.store.configured()]
+        addition = await self._addition(tunnel, directory, asked)
+        person = await hubs.in_thread(lambda: holder.holder_of(asked, roster))
+        command = await hubs.in_thread(
+            lambda: holder.addition_for(person, addition, roster, services)
+        )
+        holders.require_possible(self._node.machine.tunnels, command, hubs.now())
+        await RuleAdmin(hubs).restrict_new_hub(directory, asked.client)
+        before = excerpt(self._node.machine.tunnels, [person.identity], ())
+        result = await self._add(tunnel, directory, asked, command, asked.request_id)
+        after = self._node.machine.tunnels
+        for event in events_of_addition(command, before, after, self._node.wall_offset_ms()):
+            await hubs.record(event)
+        return result
 
     @performs(TunnelSet)
     async def set(self, request: TunnelSet) -> PeerResult:
@@ -170,11 +211,11 @@ class PeerAdmin:
 
     async def _addition(
         self, tunnel: Tunnel, directory: PeerDirectory, asked: TunnelAdd, *, renews: bool = False
-    ) -> AddTunnelPeer:
+    ) -> AddTunnelPeerV4:
         members = self._hubs.member_ips()
         now = self._hubs.now()
 
-        def complete() -> AddTunnelPeer:
+        def complete() -> AddTunnelPeerV4:
             hub = hub_of(tunnel, directory)
             interface = tunnel.config.interface
             command = peer_settings.addition_command(directory, hub, asked, now)
@@ -189,7 +230,7 @@ class PeerAdmin:
 
         return await self._hubs.in_thread(complete)
 
-    def _group_change(self, command: AddTunnelPeer, *, is_retry: bool = False) -> GroupChange:
+    def _group_change(self, command: PeerCommand, *, is_retry: bool = False) -> GroupChange:
         """A device's new group can take the default from its person's other devices."""
         place = command.service, command.public_key
         person = self._node.machine.tunnels.profiles.of(*place).identity
@@ -217,15 +258,15 @@ class PeerAdmin:
         tunnel: Tunnel,
         directory: PeerDirectory,
         asked: TunnelAdd,
-        command: AddTunnelPeer,
+        command: AddTunnelPeer | AddDeviceOfPerson,
         request_id: str,
     ) -> PeerResult:
         is_repeat = self._node.machine.remembers(request_id)
         changes_group = bool(asked.group) or "group" in asked.unset
         if old := directory.records.get(asked.public_key):
             await self._hubs.record_files(tunnel, directory, asked.public_key)
-        change = self._group_change(command, is_retry=is_repeat and changes_group)
-        if old and not is_repeat:
+        change = self._group_change(_of_peer(command), is_retry=is_repeat and changes_group)
+        if old and not is_repeat and isinstance(command, AddTunnelPeer):
             trial = change.trial()
             outcome = trial.add(command, self._hubs.now())
             regroupings, openings = await change.findings(trial)
@@ -308,9 +349,9 @@ class PeerAdmin:
         if peer is None:
             return None
         in_effect = await tunnel.sync_peers() and not tunnel.is_left_out(peer.public_key)
-        return PeerResult(
-            self._hubs.view(tunnel, peer), False, in_effect, peer.differences(request)
-        )
+        who = (await find_person(self._hubs, request.person)).identity if request.person else None
+        differences = peer.differences(request, who)
+        return PeerResult(self._hubs.view(tunnel, peer), False, in_effect, differences)
 
     @performs(TunnelRemove)
     async def remove(self, request: TunnelRemove) -> PeerResult:
@@ -360,18 +401,19 @@ class PeerAdmin:
         self,
         tunnel: Tunnel,
         directory: PeerDirectory,
-        command: AddTunnelPeer | RemoveTunnelPeer | RotateTunnelKey,
+        whole: PeerCommand | AddDeviceOfPerson,
         request_id: str,
         what: Verb | None,
         history: Sequence[Happening] = (),
     ) -> PeerResult:
         """Commit a command with `history`, and apply it. `what` is the verb of a later event."""
+        command = _of_peer(whole)
         if directory.dns and isinstance(command, AddTunnelPeer):
             await self._hubs.in_thread(
                 partial(directory.require_free_dns_name, command.name, command.public_key)
             )
         before = tunnel.store.registry()
-        outcome = await self._commit(command, request_id, history)
+        outcome = await self._commit(whole, request_id, history)
         assert isinstance(outcome, TunnelOutcome)
         peer = outcome.peer
         after = tunnel.store.registry()
@@ -406,7 +448,7 @@ class PeerAdmin:
 
     def _event(
         self,
-        command: AddTunnelPeer | RemoveTunnelPeer | RotateTunnelKey,
+        command: PeerCommand,
         what: Verb,
         old: KnownPeer | None,
         new: KnownPeer,
@@ -425,6 +467,11 @@ class PeerAdmin:
         was = old.shown(unheard, offset_ms)
         now = new.shown(unheard, offset_ms)
         return new_settings(was, now, "owner", "group", "expires_at")
+
+
+def _of_peer(command: PeerCommand | AddDeviceOfPerson) -> PeerCommand:
+    """Return the part of a command that is about the peer."""
+    return command.addition if isinstance(command, AddDeviceOfPerson) else command
 
 
 def _limits(peer: KnownPeer) -> tuple[str, str, int]:

@@ -137,7 +137,7 @@ class Visit:
         own_expires_ms = record.expires_ms if record and not follows_sign_ins else 0
         access = self.rules.tunnels.access.table.records.get(self.directory.service)
         return Device(
-            peer=shown,
+            peer=replace(shown, owner=profile.owner or None),  # The pages name the person apart.
             label=peer.name.removesuffix(f"@{person}") if person else peer.name,
             person=person,
             connected=is_connected(self.tunnel, peer.public_key),

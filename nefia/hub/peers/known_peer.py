@@ -88,9 +88,14 @@ class KnownPeer:
     def person(self) -> str | None:
         return self.identity.id if self.identity else None
 
+    @property
+    def shown_owner(self) -> str:
+        return self.owner or self.person_name
+
     def shown(self, heard: Traffic, wall_offset_ms: int) -> Peer:
         expires_ms = self.expires_ms and self.expires_ms + wall_offset_ms
         plain: dict[str, Any] = {name: it or None for name, it in plain_settings(self).items()}
+        plain["owner"] = self.shown_owner or None
         return Peer(
             **asdict(heard),
             allowed_ips=self.allowed_ips,
@@ -103,12 +108,12 @@ class KnownPeer:
             person=self.person,
         )
 
-    def differences(self, asked: TunnelAdd) -> list[Difference]:
+    def differences(self, asked: TunnelAdd, holder: Identity | None = None) -> list[Difference]:
         """Return how this peer differs from a request of `nefia tunnel add --if-needed`.
 
         Only the settings in the request are compared. For a preshared key or an expiry, it is
         enough that the peer has one. A client setting is compared only if the peer has its own
-        value, since version 0.2 stored none.
+        value, since version 0.2 stored none. `holder` is whom the request's `person` stands for.
         """
 
         def is_set(value: object) -> str:
@@ -126,6 +131,9 @@ class KnownPeer:
         }
         for name in PLAIN_SETTINGS:
             values[name] = str(getattr(self, name) or ""), str(getattr(asked, name) or "")
+        is_guests = self.identity == Identity.local(asked.owner)
+        values["owner"] = asked.owner if is_guests else self.owner or self.person or "", asked.owner
+        values["person"] = self.person or "", holder.id if holder else ""
         own = _texts(self.client)
         given = _texts(asked.client) if asked.client else {}
         values |= {f"client.{name}": (own[name], given.get(name, "")) for name in own}
@@ -143,7 +151,7 @@ class KnownPeer:
         """Apply the filters that do not depend on the running hub. Their texts must be composed."""
         if self.state is PeerState.REMOVED and not (filters.removed or filters.state == "removed"):
             return False
-        if filters.owner not in ("", self.owner) or filters.group not in ("", self.group):
+        if filters.owner not in ("", self.shown_owner) or filters.group not in ("", self.group):
             return False
         if filters.expires_within and not 0 < self.expires_ms - now <= filters.expires_within.ms:
             return False

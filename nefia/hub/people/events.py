@@ -17,8 +17,9 @@ from nefia.api.history import (
 )
 from nefia.base.text import format_instant
 from nefia.hub.peers.known_peer import person_name
-from nefia.state.commands import AddGrant, AssignDevice, ChangePerson, Step
+from nefia.state.commands import AddDeviceOfPerson, AddGrant, AssignDevice, ChangePerson, Step
 from nefia.state.records import Person
+from nefia.state.tunnels.holders import guest_change
 from nefia.state.tunnels.peers import Tunnels
 from nefia.state.tunnels.people import People
 
@@ -35,6 +36,15 @@ def events_of(
                 yield from _of_assignment(step, before, after)
             case AddGrant(grant) if grant.hash not in before.grants.table.records:
                 yield InvitationChanged(grant.service, grant.name, "made")
+
+
+def events_of_addition(
+    command: AddDeviceOfPerson, before: Tunnels, after: Tunnels, wall_offset_ms: int
+) -> Iterator[Happening]:
+    """Yield what the addition of a device has meant for its person."""
+    yield from _of_person(guest_change(command), before, after, wall_offset_ms)
+    addition = command.addition
+    yield DeviceAssigned(addition.service, addition.name, command.identity.id, command.name)
 
 
 def _of_person(

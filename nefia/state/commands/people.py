@@ -11,9 +11,10 @@ from typing import Annotated
 
 from msgspec.structs import replace
 
+from nefia.base.errors import InvalidArgument
 from nefia.state import limits
 from nefia.state.commands.command import Command
-from nefia.state.commands.tunnels import RotateTunnelKey
+from nefia.state.commands.tunnels import AddTunnelPeerV4, RotateTunnelKey
 from nefia.state.levels import Since
 from nefia.state.records import Identity
 from nefia.state.tunnels import validation
@@ -76,6 +77,30 @@ class VouchForPerson(Command, frozen=True, tag=101):
         validation.check_person(self.name)
         validation.check_owner_and_group("", self.group or "")
         validation.check_claims(self.claims)
+
+
+class AddDeviceOfPerson(Command, frozen=True, tag=115):
+    """Add a peer as a person's device. `state.tunnels.holders` has the rules."""
+
+    action = AddTunnelPeerV4.action
+    level = 12
+
+    addition: AddTunnelPeerV4
+    """Its `group` is asked for the person. The device gets neither that nor an owner label."""
+    identity: Identity
+    name: str
+    """The person's name, which is used only for a guest who has no record yet."""
+
+    def check(self) -> None:
+        self.addition.check()
+        self.identity.check()
+        validation.check_person(self.name)
+        if self.addition.owner:
+            raise InvalidArgument("A person's device has no owner label.")
+
+    def content(self) -> object:
+        """Leave out the person and their group. A retry finds both in force, and is an update."""
+        return replace(self.addition, group="").content()
 
 
 class AssignDevice(Command, frozen=True, tag=102):

@@ -58,7 +58,7 @@ def inspect(daemon: Daemon, method: str, *options: str, serve: tuple[str, ...] =
 
 def test_a_session(daemon: Daemon) -> None:
     tools = inspect(daemon, "tools/list")["tools"]
-    assert len(tools) == len(TOOLS)
+    assert len(tools) == len(TOOLS) - 1  # tunnel.add needs an option.
 
     made = inspect(daemon, "tools/call", "--tool-name", "nefia.cluster.init")
     assert made["isError"] is False

@@ -30,7 +30,7 @@ from nefia.hub.peers.replicated_state import ReplicaTunnelStore
 from nefia.hub.vault import Vault
 from nefia.node.node import Node
 from nefia.node.replication.replica import Replica
-from nefia.state.commands import SetAccess
+from nefia.state.commands import AddTunnelPeerV4, SetAccess
 from nefia.state.records import Identity
 from tests.node.cluster import Cluster
 from tests.state.peers import key
@@ -173,6 +173,12 @@ class Office:
 
     async def tunnel(self, command: str, **params: Any) -> Any:
         return await self.ask(f"tunnel_{command}", **{"service": "wg0"} | params)
+
+    async def label(self, name: str, owner: str) -> None:
+        """Give a peer an owner label that binds nothing, as releases up to 0.10.0 did."""
+        peer = await self.peer(name)
+        command = AddTunnelPeerV4("wg0", peer["name"], peer["public_key"], owner=owner)
+        await self.cluster.up[self.cluster.leader].node.replica.change(command)
 
     async def peer(self, name: str) -> Any:
         return (await self.tunnel("show", name=name))["peer"]

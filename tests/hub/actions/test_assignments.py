@@ -76,7 +76,8 @@ async def test_one_problem_prevents_all_assignments(office, pair, problem):
 
 async def test_the_id_in_a_refusal_means_the_new_person_of_an_earlier_row(office):
     for name in ("one", "two"):
-        await office.tunnel("add", name=name, owner="Björn Groß", public_key=new_key())
+        await office.tunnel("add", name=name, public_key=new_key())
+        await office.label(name, "Björn Groß")
     preview = await assign(office, ("one", "Björn Groß"), ("two", "Bjoern Gross"), dry_run=True)
     first, second = preview["results"]
     assert first["person_id"] in second["problem"]

@@ -15,7 +15,8 @@ async def test_a_suspension_names_the_working_devices_with_the_leavers_label(off
     for name in ("Bob", "Ivy"):
         await office.ask("person_add", name=name)
     for name in ("own", "phone", "handed-on", "disabled"):
-        await office.tunnel("add", name=name, public_key=new_key(), owner="bob")
+        await office.tunnel("add", name=name, public_key=new_key())
+        await office.label(name, "bob")
     await office.ask("person_assign", service="wg0", name="own", who="Bob")
     await office.ask("person_assign", service="wg0", name="handed-on", who="Ivy", keep_key=True)
     await office.tunnel("disable", name="disabled")

@@ -16,6 +16,6 @@ async def test_the_answer_names_the_former_holder_once(office):
         "allowed_ips": camera["peer"]["allowed_ips"],
     }
     assert (await office.tunnel("add", **asked))["inherited_from"] == ["camera"]
-    assert "inherited_from" not in await office.tunnel("add", **asked, owner="Anna")
+    assert "inherited_from" not in await office.tunnel("add", **asked, group="office")
     fresh = {"name": "phone", "public_key": new_key(), "allowed_ips": ["10.77.0.99/32"]}
     assert "inherited_from" not in await office.tunnel("add", **fresh)

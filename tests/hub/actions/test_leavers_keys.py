@@ -217,7 +217,8 @@ async def test_a_guests_device_that_is_relabelled_needs_a_choice(office):
 @pytest.mark.parametrize("door", [assign, assign_many, assign_in_portal, assign_many_in_portal])
 @pytest.mark.parametrize("owner", ["", "Ivy Larsen", "Lea, Ivy"])
 async def test_an_unused_device_that_may_be_anothers_needs_a_choice(office, door, owner):
-    await office.tunnel("add", name="laptop", owner=owner, public_key=(key := new_key()))
+    await office.tunnel("add", name="laptop", public_key=(key := new_key()))
+    await office.label("laptop", owner)
     await office.ask("person_add", name="Ivy")
 
     with pytest.raises(Conflict, match="its former user may have a copy"):
@@ -229,7 +230,8 @@ async def test_an_unused_device_that_may_be_anothers_needs_a_choice(office, door
 
 @pytest.mark.parametrize(("name", "owner"), [("laptop", "Ivy"), ("ivys-laptop", "")])
 async def test_an_unused_device_that_names_its_new_person_needs_no_choice(office, name, owner):
-    await office.tunnel("add", name=name, owner=owner, public_key=(key := new_key()), expires="30d")
+    await office.tunnel("add", name=name, public_key=(key := new_key()), expires="30d")
+    await office.label(name, owner)
     await office.ask("person_add", name="Ivy")
     await office.ask("person_assign", service="wg0", name=name, who="Ivy")
     assert key in access(office)

@@ -17,8 +17,10 @@ from tests.hub.actions.restoring import access
 pytestmark = pytest.mark.slow
 
 
-async def add(office, name, **settings):
+async def add(office, name, owner="", **settings):
     await office.tunnel("add", name=name, public_key=(key := new_key()), **settings)
+    if owner:
+        await office.label(name, owner)
     return key
 
 
@@ -171,7 +173,7 @@ async def test_a_label_does_not_escape_its_persons_limit(office, door, action, l
 
     for owner in ("gina.roe@example.com", "Gina"):
         with refused("only_a_label"):
-            await door(office, "add", name="tablet", public_key=new_key(), owner=owner)
+            await by_portal(office, "add", name="tablet", public_key=new_key(), owner=owner)
     await add(office, "tablet")
     with pytest.raises(Conflict, match="only a label"):
         await door(office, "set", name="tablet", owner="Gina Roe")
@@ -179,8 +181,7 @@ async def test_a_label_does_not_escape_its_persons_limit(office, door, action, l
     await office.tunnel("set", name="tablet", owner="Gina Roe")
 
 
-@DOORS
-async def test_nor_the_group_that_only_the_persons_other_device_has(office, door, monkeypatch):
+async def test_nor_the_group_that_only_the_persons_other_device_has(office, monkeypatch):
     monkeypatch.setattr(RuleAdmin, "_require_ready", AsyncMock())
     await restrict(office)
     await office.ask("person_add", name="Walt")
@@ -188,8 +189,8 @@ async def test_nor_the_group_that_only_the_persons_other_device_has(office, door
     asked = {"name": "pc", "public_key": new_key(), "owner": "Walt"}
 
     with refused("only_a_label"):
-        await door(office, "add", **asked)
-    await door(office, "add", **asked, group="contractors")
+        await by_portal(office, "add", **asked)
+    await by_portal(office, "add", **asked, group="contractors")
 
 
 @pytest.mark.parametrize(
@@ -393,9 +394,10 @@ async def test_a_label_does_not_outlast_the_expiry_of_the_persons_devices(office
     await add(office, "laptop", expires="7d")
     await office.ask("person_assign", service="wg0", name="laptop", who="Zoe", keep_key=True)
 
+    asked = {"name": "pc", "public_key": new_key(), "owner": "Zoe"}
     with refused("only_a_label"):
-        await add(office, "pc", owner="Zoe")
-    await add(office, "pc", owner="Zoe", expires="7d")
+        await by_portal(office, "add", **asked)
+    await by_portal(office, "add", **asked, expires="7d")
 
 
 async def test_no_link_is_made_that_would_not_work(office):

@@ -122,10 +122,10 @@ async def test_invitations_and_sign_ins_outlast_it(office: Office) -> None:
 
 async def test_the_snapshot_of_an_older_cluster_ends_nobodys_access(office: Office) -> None:
     """It raises the cluster time by a year."""
-    await office.tunnel("add", name="till", public_key=(till := new_key()), expires="2h")
+    await office.tunnel("add", name="till", public_key=(till := new_key()), expires="30s")
     await office.tunnel("add", name="server", public_key=(server := new_key()))
     await office.ask("person_add", name="Gina")
-    await office.ask("person_set", who="Gina", expires="2h")
+    await office.ask("person_set", who="Gina", expires="30s")
     invited = await office.invite("tablet", person="Gina")
 
     await restore(office, of_another_cluster(office, ahead_ms=365 * DAY_MS))
@@ -134,7 +134,7 @@ async def test_the_snapshot_of_an_older_cluster_ends_nobodys_access(office: Offi
     await invited.use()
     assert (await office.peer("tablet"))["state"] == "active"
     assert {till, server} <= access(office).keys()
-    await trio.sleep(2 * 3600)
+    await trio.sleep(30)
     assert (await office.peer("tablet"))["state"] == "expired"
     assert access(office).keys() & {till, server} == {server}
 

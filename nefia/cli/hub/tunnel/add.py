@@ -44,6 +44,15 @@ from nefia.config.tunnel.client_routes import simplified
 @click.command(cls=NefiaCommand)
 @click.argument("name")
 @service_option
+@click.option(
+    "--person", default="", metavar="WHO", help="Whose device it is: an id, a name or a subject."
+)
+@click.option(
+    "--namesake",
+    "is_namesake",
+    is_flag=True,
+    help="A new --owner is somebody else than the people with a similar name.",
+)
 @key_options
 @settings(api.PeerSetting, peer_options)
 @if_needed_option
@@ -63,6 +72,10 @@ def add(
 
     The peer gets the next free address, and the tunnel's defaults for what is not given. Its
     private key is generated here and printed once; nefia does not store it.
+
+    With --person, it is that person's device: it has their group, and stops when they leave.
+    --owner does the same for the guest with exactly that name or address, and adds a new one.
+    Without either, it is a machine, with a --group of its own.
     """
     handout = Handout.new(public_key, output, preshared_key=preshared_key, qr=qr)
     request = api.TunnelAdd(
@@ -89,6 +102,10 @@ def add(
         note(f"{what} Nothing was changed, and its configuration is not written again.")
     else:
         note(what)
+        if peer.person:
+            note(f"It belongs to {peer.owner} ({peer.person}).")
+        elif request.owner:
+            note("warning: Its owner is only a label. Bind it with nefia person assign.")
         if peer.dns_name:
             note(f"Its DNS name is {peer.dns_name}.")
         handout.explain(peer)

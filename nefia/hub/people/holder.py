@@ -1,0 +1,103 @@
+"""Finds the person whom a new device is for, and checks what only the leader can know.
+
+`state.tunnels.holders` has the rules that follow from the replicated state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from nefia.api.hub.tunnels import TunnelAdd
+from nefia.base.errors import Conflict
+from nefia.base.text import listed
+from nefia.config import ServiceConfig
+from nefia.config.schema.portal import PortalConfig
+from nefia.hub.peers.known_peer import KnownPeer
+from nefia.hub.people import comparison, namesakes
+from nefia.hub.people.listing import Roster
+from nefia.state.commands import AddDeviceOfPerson, AddTunnelPeerV4
+from nefia.state.records import Identity, Person
+from nefia.state.tunnels import rule, validation
+
+
+def holder_of(asked: TunnelAdd, roster: Roster) -> Person:
+    """Return the request's `person`, or the guest that its `owner` is or makes. Use a thread.
+
+    Staff choose their own names, so an owner never stands for one of them.
+    """
+    if asked.person:
+        return roster.find(asked.person)
+    subject = asked.owner
+    validation.check_person(subject)
+    identity = Identity.local(subject)
+    if guest := roster.with_identity(identity):
+        roster.find(subject)  # It refuses a name that somebody else has too.
+        return guest
+    same, alike = roster.known_people(but=()).match(subject)
+    if same:
+        hint = f"for a device of theirs, give --person {same.id} instead of --owner"
+        raise namesakes.is_known(subject, same, roster.now, hint)
+    if alike and not asked.is_namesake:
+        hint = (
+            f"if so, give --person and their id, as in --person {alike[0].id}, instead of --owner; "
+            "if it is somebody else, add --namesake"
+        )
+        raise namesakes.is_in_doubt(subject, alike, roster.now, hint)
+    return Person(identity.issuer, subject, subject)
+
+
+def as_update(asked: TunnelAdd, peer: KnownPeer, roster: Roster) -> TunnelAdd:
+    """Return the request for a key that the tunnel has already. Use a thread.
+
+    A script runs again, or an answer was lost. No device changes hands by that. Raises Conflict.
+    """
+    if not asked.person and asked.owner == peer.owner:  # An older release has stored the label.
+        return asked
+    person = holder_of(asked, roster)
+    if peer.identity != person.identity:
+        raise Conflict(
+            f"{peer.name} exists, and belongs to {peer.person_name or 'nobody'}",
+            changed=False,
+            hint=f"to hand it on, run nefia person assign WHO {peer.name}",
+            reason="other_hands",
+        )
+    is_persons_group = asked.group == (person.group or person.claimed_group)
+    return replace(asked, owner="", person="", group="" if is_persons_group else asked.group)
+
+
+def addition_for(
+    person: Person, addition: AddTunnelPeerV4, roster: Roster, services: Iterable[ServiceConfig]
+) -> AddDeviceOfPerson:
+    """Return the command that adds the device. Raises Conflict. Use a thread."""
+    portal = next((each for each in services if isinstance(each, PortalConfig)), None)
+    if portal and portal.openid and not person.identity.is_local:
+        if portal.openid.groups and not (person.group or person.claimed_group):
+            raise Conflict(
+                f"{person.name} has no group yet, and the provider's claims are to decide it",
+                changed=False,
+                hint=f"have them sign in once, or run nefia person set {person.id} --group NAME",
+                reason="needs_group",
+            )
+        is_renewed = portal.tunnel in ("", addition.service)
+        if is_renewed and person.issuer == portal.openid.issuer:
+            lifetime_ms = round(portal.openid.lifetime * 1000)
+            lifetime_ms = rule.earlier(lifetime_ms, addition.default_lifetime_ms)
+            addition = replace(addition, default_lifetime_ms=lifetime_ms)
+    _require_stated_expiry(person, addition, roster)
+    return AddDeviceOfPerson(replace(addition, owner=""), person.identity, person.name)
+
+
+def _require_stated_expiry(person: Person, addition: AddTunnelPeerV4, roster: Roster) -> None:
+    """A contractor's month may be set only on her laptop. Her phone must not outlast it unasked."""
+    if addition.lifetime_ms or "expires" in addition.unset:
+        return
+    if others := comparison.all_expiring(addition.service, person, roster):
+        raise Conflict(
+            f"the other devices of {person.name} ({listed(others)}) have an expiry, which would "
+            f"not bind {addition.name}",
+            changed=False,
+            hint="say when it ends, such as with --expires 30d or --expires never",
+            reason="needs_expiry",
+        )
