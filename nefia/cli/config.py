@@ -39,7 +39,7 @@ from nefia.base.text import listed, printable
 from nefia.cli import config_history
 from nefia.cli.confirmation import confirm
 from nefia.cli.framework import Group, Setup, pass_setup
-from nefia.cli.old_daemon import checks_before_upgrade, require_upgradable
+from nefia.cli.old_daemon import checks_before_upgrade, notes_before_upgrade, require_upgradable
 from nefia.cli.options import yes_option
 from nefia.cli.output import line, note, show
 from nefia.cli.provider_preview import show_left_behind
@@ -101,6 +101,7 @@ def check(setup: Setup, file: str | None) -> None:
         collect(config)
     except NefiaError as error:
         notes.append(f"A push from here would be refused: {error.message}.")
+    notes += notes_before_upgrade(setup, config)
     warnings = [*check_scripts.warnings(config)]
     verdict = "is valid, but a check cannot work" if warnings else "is correct"
     stop_ms = round(sum(map(planned_stop_seconds, config.services)) * 1000)

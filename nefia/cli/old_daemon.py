@@ -48,6 +48,15 @@ def checks_before_upgrade(setup: Setup) -> list[Check]:
     return [partial(_check_public_members, status)]
 
 
+def notes_before_upgrade(setup: Setup, config: Config) -> list[str]:
+    """Return the steps that only the operator can judge."""
+    if status_before_upgrade(setup) is None:
+        return []
+    from nefia.cli.hub.forwarding_steps import forwarding_steps
+
+    return [*forwarding_steps(setup, config)]
+
+
 def _check_public_members(status: dict[str, Any], config: Config) -> Iterator[Finding]:
     """0.10.0 has let its older members use public addresses. This version would shut them out."""
     from nefia.config.validation.findings import Finding

@@ -257,6 +257,8 @@ class Tunnel:
             async with self._device_lock:
                 self._device = Device(config.interface, math.ceil(config.keepalive), self._run)
                 self._routes = Routes(config.interface, self._file, self._run)
+                await self._admit(self._file)
+                await self._gateways.forward(config.interface, self._admission.named_networks)
                 await self._apply_gateway()
                 present = await self._bring_up(routes_first=routes_first)
                 self._hook_nat = HookNat(config.interface, self._file)
@@ -743,6 +745,7 @@ class Tunnel:
         restriction = admission.restriction
         await self._device.remove(present.keys() - wanted.keys())
         self._gateways.set_probed(self.config.interface, bool(self.probes.on_link))
+        await self._gateways.forward(self.config.interface, admission.named_networks)
         await self._routes.route(admission.routes)
         await self._connections.admit(wanted)
         async with self._enforcer.changing_peers(restriction, wanted, present):

@@ -246,8 +246,8 @@ def expression(name: str, *data: bytes) -> bytes:
     return nest(1, attribute(1, _text(name)), nest(2, *data))
 
 
-def load_meta(key: int) -> bytes:
-    return expression("meta", number(2, key), number(1, REGISTER))
+def load_meta(key: int, register: int = REGISTER) -> bytes:
+    return expression("meta", number(2, key), number(1, register))
 
 
 def load_payload(header: int, offset: int, size: int, register: int = REGISTER) -> bytes:

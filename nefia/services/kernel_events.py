@@ -77,6 +77,11 @@ def ruleset_events() -> KernelEvents:
     return KernelEvents(NETLINK_NETFILTER, _NFTABLES_EVENTS, _CHANGING_NO_RULE)
 
 
+def link_events() -> KernelEvents:
+    """Subscribe to links that come, go or change."""
+    return KernelEvents(NETLINK_ROUTE, LINK_EVENTS, ())
+
+
 def route_events() -> KernelEvents:
     """Subscribe to changes of routes, links and addresses.
 

@@ -63,7 +63,9 @@ class Gateway:
         return {each["code"]: each["data"] for each in remarks if each["level"] == "warning"}
 
     def rules(self) -> str:
-        return self.hub.run("sh", "-c", "nft -s list ruleset; iptables-legacy-save | grep ^-; true")
+        """The table that limits forwarding is left out, since it stays with forwarding."""
+        tables = "nft -s list ruleset | sed '/^table inet nefia_isolation/,/^}/d'"
+        return self.hub.run("sh", "-c", f"{tables}; iptables-legacy-save | grep ^-; true")
 
 
 @pytest.fixture

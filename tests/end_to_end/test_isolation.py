@@ -1,7 +1,9 @@
-"""A hub's machine with a second link: guests must not reach the office through it."""
+"""A hub's machine with a second link: guests must not reach the office or a device by it."""
 
 from __future__ import annotations
 
+import json
+import re
 from collections.abc import Iterator
 
 import pytest
@@ -20,6 +22,7 @@ pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs_wireguard, needs(
 
 SERVER = "192.0.2.22"
 SERVER6 = "2001:db8::22"
+LAPTOP = [f"{IPV4.tunnel}11", f"{IPV6.tunnel}11"]
 
 
 class Office:
@@ -33,12 +36,11 @@ class Office:
             "sysctl -qw net.ipv4.ip_forward=0 net.ipv6.conf.all.forwarding=0",
             "mount -t tmpfs tmpfs /etc/sysctl.d",
         )
-        self._server = site.add_host(22)
-        listen(self._server)
-        self._server.shell(
-            "ip route add default via 192.0.2.1", "ip route add ::/0 via 2001:db8::1"
-        )
+        self.server = site.add_host(22)
+        listen(self.server)
+        self.server.shell("ip route add default via 192.0.2.1", "ip route add ::/0 via 2001:db8::1")
         self._client = site.add_host(21)
+        listen(self._client)
         self._tunnel = Tunnel(site.directory, (IPV4, IPV6))
         self._laptop = self._tunnel.add_laptop(self._client)
         self._networks = 0
@@ -65,10 +67,18 @@ class Office:
         at_leisure(lambda: answers(host, f"fd20:{number}::1"), "the link works")
         return host
 
-    def open_gateway(self) -> None:
-        self._site.form(self._tunnel.service(gateway=True))
-        self._laptop.connect(SERVER, endpoint=self.daemon.ip, keepalive=25)
+    def open_gateway(self, **settings) -> None:
+        """The laptop sends to all other links through the tunnel, as with a full tunnel."""
+        self._site.form(self._tunnel.service(gateway=True, **settings))
+        routes = (SERVER, SERVER6, "10.200.0.0/16", "fd20::/16")
+        self._laptop.connect(*routes, endpoint=self.daemon.ip, keepalive=25)
         self.await_device()
+
+    def run(self, command: str) -> None:
+        self.daemon.ok(*command.split())
+
+    def reached_by_device(self, *addresses: str) -> bool:
+        return all(answers(self._client, each) for each in addresses)
 
     def await_device(self) -> None:
         at_leisure(lambda: connects(self._client, SERVER), "the hub's device reaches the office")
@@ -82,6 +92,10 @@ def reached_from(host: Host) -> list[str]:
     return [address for address in (SERVER, SERVER6) if answers(host, address)]
 
 
+def device_reached_from(host: Host) -> list[str]:
+    return [address for address in LAPTOP if answers(host, address)]
+
+
 @pytest.fixture
 def office(workdir) -> Iterator[Office]:
     with Site(workdir, namespaces(), count=1, network=DUAL_STACK) as site:
@@ -93,7 +107,7 @@ def test_guests_stay_out_while_containers_and_virtual_machines_work(office):
     older = [office.attach(name, is_bridge=True) for name in ("docker0", "virbr0", "cni0")]
     office.open_gateway()
     assert reached_from(guest) == []
-    for host in (*older, office.attach("later")):
+    for host in (*older, office.attach("br-0123456789ab", is_bridge=True)):
         at_leisure(lambda it=host: reached_from(it) == [SERVER, SERVER6], "it is forwarded")
 
     office.hub.shell("nft flush ruleset")
@@ -103,6 +117,63 @@ def test_guests_stay_out_while_containers_and_virtual_machines_work(office):
     office.hub.shell(f"iptables-nft -t nat -A PREROUTING -d 10.200.1.1 -j DNAT --to {SERVER}")
     assert connects(guest, "10.200.1.1"), "the operator has forwarded this port"
     assert not connects(guest, SERVER)
+
+
+def test_a_link_that_is_added_later_reaches_nothing(office):
+    office.open_gateway()
+    later = office.attach("later")
+    assert reached_from(later) == []
+    assert device_reached_from(later) == []
+    at_leisure(lambda: office.reached_by_device("10.200.1.2", "fd20:1::2"), "the device reaches it")
+
+    lookalike = office.attach("br-dmz", is_bridge=True)
+    at_leisure(lambda: not reached_from(lookalike), "it is no bridge of Docker")
+
+    office.daemon.stop()
+    assert reached_from(office.attach("br-guests", is_bridge=True)) == []
+    container = office.attach("br-0123456789ab", is_bridge=True)
+    at_leisure(lambda: reached_from(container) == [SERVER, SERVER6], "Docker needs no daemon")
+
+
+@pytest.mark.parametrize("nat", [True, False])
+def test_only_a_network_that_is_named_opens_connections_to_a_device(office, nat):
+    guest = office.attach("guests")
+    office.open_gateway(nat=nat)
+    at_leisure(lambda: office.reached_by_device(SERVER, SERVER6), "the device gets its replies")
+    assert device_reached_from(guest) == []
+
+    office.run("tunnel defaults --route 0.0.0.0/0,::/0,0.0.0.0/1,128.0.0.0/1")
+    office.run("tunnel access allow staff any internet 0.0.0.0/0 --default group:staff")
+    assert device_reached_from(guest) == []
+    assert device_reached_from(office.server) == []
+
+    office.run("tunnel defaults --route 192.0.2.0/24,2001:db8::/64")
+    at_leisure(lambda: device_reached_from(office.server) == LAPTOP, "a route names the office")
+    assert connects(office.server, LAPTOP[0])
+    assert device_reached_from(guest) == []
+
+    office.run("tunnel access allow printers 10.200.0.0/16 fd20::/16 --except fd20:1::2")
+    at_leisure(lambda: device_reached_from(guest) == LAPTOP[:1], "a rule names the guests")
+    assert reached_from(guest) == []
+
+    office.run("tunnel access revoke printers")
+    assert device_reached_from(guest) == []
+
+
+def test_a_packet_may_leave_by_the_link_that_it_came_from(office):
+    """The guest has two networks on one link, and the hub's machine routes between them."""
+    office.open_gateway()
+    guest = office.attach("later")
+    office.hub.shell("ip route add 10.201.0.0/24 via 10.200.1.2")
+    seen = "nft 'table ip t { chain c { type filter hook prerouting priority 0; %s counter; }; }'"
+    guest.shell(seen % "ip daddr 10.201.0.9")
+
+    def has_returned() -> bool:
+        answers(guest, "10.201.0.9")
+        return "packets 0 " not in guest.run("nft", "list table ip t")
+
+    at_leisure(has_returned, "the packet comes back")
+    office.hub.shell("(echo flush ruleset; nft list ruleset) > /run/saved", "nft -f /run/saved")
 
 
 def test_guests_stay_out_once_the_hub_has_left_the_machine(office):
@@ -127,6 +198,14 @@ def test_a_router_goes_on_routing(office):
     office.hub.shell("sysctl -qw net.ipv4.ip_forward=1")
     office.open_gateway()
     assert reached_from(guest) == [SERVER]
+
+
+def test_a_link_that_has_routed_by_its_own_switch_goes_on_but_reaches_no_device(office):
+    guest = office.attach("guests")
+    office.hub.shell("sysctl -qw net.ipv4.conf.guests.forwarding=1")
+    office.open_gateway()
+    at_leisure(lambda: reached_from(guest) == [SERVER], "it routes IPv4")
+    assert device_reached_from(guest) == []
 
 
 def keep_etc_private(office: Office) -> None:
@@ -182,13 +261,34 @@ def test_a_host_that_was_prepared_for_a_container_routes_only_if_it_did(office, 
     at_leisure(lambda: answers(guest, SERVER) == has_routed, "the table is back")
 
 
-def test_an_upgrade_ends_what_0_9_has_opened(office):
+def test_the_check_before_an_upgrade_names_each_link_that_it_closes(office):
     guest = office.attach("guests")
-    office.daemon.release = "d02d434"
+    office.daemon.release = "c0ae07d"
     office.open_gateway()
-    at_leisure(lambda: reached_from(guest) == [SERVER, SERVER6], "0.9.0 routes for the guests")
+    later = office.attach("later")
+    office.attach("docker0", is_bridge=True)
+    office.run("tunnel defaults --route 192.0.2.0/24,2001:db8::/64")
+    at_leisure(lambda: reached_from(later) == [SERVER, SERVER6], "0.10.0 routes for a later link")
+    at_leisure(lambda: device_reached_from(guest) == LAPTOP, "0.10.0 lets guests reach a device")
+
+    def steps() -> list[str]:
+        checked = office.daemon.run(*office.daemon.argv_of(None, "config", "check", "-o", "json"))
+        notes = json.loads(checked.stdout)["notes"]
+        return [each for each in notes if each.startswith("Before the upgrade:")]
+
+    def named(subject: str) -> list[str]:
+        about = " ".join(each for each in steps() if subject in each)
+        return re.findall(r"\b(?:eth0|guests|later|docker0)\b", about)
+
+    assert named("net.ipv4.ip_forward = 1") == ["later"]
+    assert named("net.ipv6.conf.all.forwarding = 1") == ["later"]
+    assert named("nefia tunnel defaults") == ["guests", "later"] * 2
+
     office.daemon.stop()
     office.daemon.release = None
     office.daemon.start()
     office.await_device()
-    at_leisure(lambda: not reached_from(guest), "the guests stay out")
+    assert reached_from(later) == []
+    assert device_reached_from(guest) == []
+    at_leisure(lambda: device_reached_from(office.server) == LAPTOP, "the office is named")
+    assert steps() == []

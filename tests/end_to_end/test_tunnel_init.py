@@ -23,6 +23,8 @@ FORWARDING = (
     "/proc/sys/net/ipv4/conf/eth0/forwarding",
     "/proc/sys/net/ipv6/conf/all/forwarding",
 )
+ISOLATION = "table inet nefia_isolation/ipv{}\n"
+"""It stays as long as forwarding does."""
 
 
 @pytest.fixture
@@ -80,7 +82,7 @@ def test_a_gateway_from_scratch(site, tmp_path):
     assert daemon.stop() == 0
     assert hub.run(*FORWARDING).split() == ["1", "1"]
     assert hub.run("cat", "/proc/sys/net/ipv6/conf/eth0/accept_ra") == "2\n"
-    assert hub.run("nft", "list", "ruleset") == ""
+    assert hub.run("nft", "list", "tables") == ISOLATION.format(4) + ISOLATION.format(6)
 
 
 def test_a_reload_brings_the_first_tunnel(site, tmp_path):
@@ -118,7 +120,7 @@ def test_a_tunnel_that_is_not_configured_any_more_is_cleaned_up(site, tmp_path):
     values["services"] = [{"name": "other", "kind": "hook"}]
     daemon.config.write_text(json.dumps(values))
     daemon.start()
-    until(lambda: host.run("nft", "list", "ruleset") == "", "all rules are gone")
+    until(lambda: host.run("nft", "list", "tables") == ISOLATION.format(4), "its rules are gone")
     assert host.run("cat", "/proc/sys/net/ipv4/conf/default/forwarding") == "1\n"
     daemon.stop()
 

@@ -43,9 +43,10 @@ def has_lease(host):
 
 
 def tables_of_tenure(host):
-    """Return nefia's tables, except the one that a standby has too."""
+    """Return nefia's tables, except those that a standby has too."""
     tables = host.run("nft", "list", "tables").splitlines()
-    return [each for each in tables if "nefia" in each and "nefia_connections" not in each]
+    lasting = ("nefia_connections", "nefia_isolation")
+    return [each for each in tables if "nefia" in each and not any(it in each for it in lasting)]
 
 
 def calls(host, laptop):

@@ -73,6 +73,9 @@ class OfficeHub(Hub):
         return self
 
     def connect_laptops(self) -> None:
+        if not self.nat:  # The server opens connections too, so a route has to name it.
+            routes = ",".join(each.server for each in FAMILIES)
+            self.site.serving().ok("tunnel", "defaults", "--route", routes)
         for laptop in self.laptops:
             laptop.connect(IPV4.server, IPV6.server)
         self.await_server()

@@ -53,7 +53,9 @@ def blocklist(count: int) -> str:
 
 
 def tables_of(hub: Machine) -> set[str]:
-    return {line for line in hub.host.run("nft", "list tables").splitlines() if "nefia_" in line}
+    """Whether it has `nefia_isolation` depends on the machine, so that is left out."""
+    lines = hub.host.run("nft", "list tables").splitlines()
+    return {line for line in lines if "nefia_" in line and "nefia_isolation" not in line}
 
 
 def assert_outlasts_load(vpn: IdleClients, ranges: int = 60_000) -> None:

@@ -113,7 +113,8 @@ def try_tunnel_test(standby: ContainerMachine) -> None:
 def leftovers(node: ContainerMachine) -> set[str]:
     """Return the virtual IP, links, tables and rules of iptables that the host has."""
     links = re.findall(r"(?m)^(?!veth)\w+", node.host.run("ip", "-brief", "link"))
-    tables = node.host.run("nft", "list", "tables").splitlines()
+    listed = node.host.run("nft", "list", "tables").splitlines()
+    tables = [each for each in listed if "nefia_isolation" not in each]  # It stays until a reboot.
     rules = node.host.run("iptables", "-S", "FORWARD").splitlines()
     addresses = [VIRTUAL_IP] if has_address(node.host, VIRTUAL_IP) else []
     return {*addresses, *links, *tables, *rules}

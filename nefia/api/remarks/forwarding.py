@@ -9,7 +9,7 @@ from nefia.base.container import how_to_turn_on
 
 
 class ForwardingUnfiltered(Notice, tag="forwarding_unfiltered"):
-    """The hub's machine forwards, nefia cannot isolate its other links, and no firewall does."""
+    """The hub's machine forwards, nefia cannot limit that, and no firewall does."""
 
     headline = "neighbours can route IPv{version} through this machine"
     says = (

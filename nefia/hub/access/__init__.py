@@ -6,6 +6,7 @@ restriction   says which group's rules apply to each source address
 member_ports  finds the ports that only a rule which names them opens
 layout        translates both into chains and sets, with `group_chains` and `expressions`
 tables        puts a layout into the kernel, twice, and commits only what has changed
+large_tables  has the sets and the socket that such tables need
 enforcer      keeps the tables in force from before a tunnel's link exists until it is gone
 
 verdict       says what the rules do to one connection, without asking the kernel
@@ -20,5 +21,6 @@ safeguards    refuses a change that breaks an expectation, or that the portal ma
 advice        warns of likely mistakes, and `ip_versions` of a server that is closed for only one
 
 closed_gateway   warns of a gateway whose rules open nothing behind it
+named_networks   finds the networks that may open connections to the devices
 published_names  keeps the names in the hub's DNS in step with the policy
 """

@@ -14,6 +14,7 @@ from ipaddress import ip_network
 from typing import NamedTuple
 
 from nefia.api.hub import access as api
+from nefia.hub.access.spans import Spans
 from nefia.hub.link import matches
 from nefia.linux import nftables as nft
 from nefia.linux.netlink import attribute
@@ -107,6 +108,13 @@ class IntervalSet(NamedTuple):
         intervals = tuple(some)
         digest = blake2b(repr(intervals).encode(), digest_size=16).hexdigest()
         return cls(f"{kind}/{digest}", key_type, key_bytes, intervals)
+
+    @classmethod
+    def of_addresses(cls, version: Version, addresses: Spans) -> IntervalSet:
+        """All `addresses` must be of this version."""
+        [(zero, _)] = Spans.of_networks([version.everything]).ranges
+        intervals = (Interval(first - zero, last - zero) for first, last in addresses.ranges)
+        return cls.of(version.name, version.key_type, version.size, intervals)
 
     @property
     def is_map(self) -> bool:

@@ -41,7 +41,6 @@ from nefia.hub.access.spans import Spans
 from nefia.hub.link import matches
 from nefia.linux import nftables as nft
 from nefia.state.records import FlatRule
-from nefia.state.tunnels.validation import span_of
 
 UNLESS_MEMBER_PORT = "unless/member_port"
 UNLESS_LINK_LOCAL = "unless/link_local"
@@ -138,9 +137,7 @@ class GroupChains:
             return b""
         if not more:
             return expressions.is_within(network, version)
-        zero, _ = span_of(version.everything)
-        intervals = (Interval(first - zero, last - zero) for first, last in addresses.ranges)
-        among = IntervalSet.of(version.name, version.key_type, version.size, intervals)
+        among = IntervalSet.of_addresses(version, addresses)
         self.sets.add(among)
         return version.destination() + nft.in_set(among.name)
 

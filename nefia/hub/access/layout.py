@@ -97,7 +97,6 @@ FIRST_CLIENT_PORT = 32_768
 _REPLIES = "replies"
 _WITHOUT_RULES = "without_rules"
 """The chain for the peers of a group that no rule mentions. They may still answer."""
-_REPLY = b"\1"
 _OPENER_UNKNOWN = 127
 _COUNTED_DROP = nft.expression("counter") + nft.drop()
 
@@ -180,8 +179,7 @@ def _peers_as_targets(restriction: Restriction) -> dict[AddressSet, frozenset[by
 
 
 def _replies() -> Iterator[bytes]:
-    is_reply = matches.load_ct(matches.CT_DIRECTION) + nft.equals(_REPLY)
-    yield is_reply + matches.lacks_label(_OPENER_UNKNOWN) + nft.accept()
+    yield matches.IS_REPLY + matches.lacks_label(_OPENER_UNKNOWN) + nft.accept()
     for version in (IPV4, IPV6):
         yield matches.IS_RELATED + matches.is_protocol(version.icmp) + nft.accept()
 

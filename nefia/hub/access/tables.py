@@ -12,17 +12,17 @@ linux/netfilter/nf_tables.h.
 from __future__ import annotations
 
 import errno
-import socket
 import threading
 from collections.abc import Iterable, Iterator
 from contextlib import closing, suppress
 
-from nefia.hub.access.expressions import AddressSet, IntervalSet, named
+from nefia.hub.access.expressions import named
+from nefia.hub.access.large_tables import LargeSocket, LargeTable
 from nefia.hub.access.layout import HOOKS, Layout
-from nefia.hub.link.kept_table import KeptTable, in_table_name, interfaces_with_table
+from nefia.hub.link.kept_table import in_table_name, interfaces_with_table
 from nefia.linux import nftables as nft
-from nefia.linux.netlink import CREATE, NETLINK_NETFILTER, Netlink, attribute
-from nefia.linux.nftables import nest, number
+from nefia.linux.netlink import CREATE, Netlink
+from nefia.linux.nftables import number
 
 PREFIX = "nefia_access"
 PRIORITY = -10_010
@@ -34,24 +34,9 @@ _COPY = f"{PREFIX}_copy/"
 _NEW_TABLE = 0
 _NEW_CHAIN = 3
 _DELETE_RULE = 8
-_NEW_SET = 9
-_DELETE_SET = 11
-_NEW_ELEMENT = 12
-_DELETE_ELEMENT = 14
 
-# Flags of tables, sets and elements, and the data type of a verdict map.
 _OWNER = 0x2
-_MAP = 0x8
-_VERDICTS = -0x100
-_INTERVALS = 0x4
-_INTERVAL_END = 0x1
-
-_ELEMENTS = 200
-"""The most elements in one message. One takes up to 150 bytes, and an attribute up to 64 KiB."""
-_SO_SNDBUFFORCE = 32
-_SOL_NETLINK = 270
-_NETLINK_CAP_ACK = 10
-_MAX_BATCH_BYTES = 64 << 20
+"""A flag of tables."""
 _EMPTY = Layout({}, {})
 _HINTS = {errno.EMSGSIZE: "raise net.core.wmem_max on the container's host"}
 _USUAL_HINT = "they need Linux 5.12 or later, with nf_tables, nft_ct and conntrack labels"
@@ -62,19 +47,7 @@ def explained(error: OSError) -> str:
     return f"nftables refuses the access rules ({error.strerror or error}); {hint}"
 
 
-class _Socket(Netlink):
-    """A socket for large batches, since each is one datagram. Closing it waits like a commit."""
-
-    def __init__(self) -> None:
-        super().__init__(NETLINK_NETFILTER)
-        self._socket.setsockopt(_SOL_NETLINK, _NETLINK_CAP_ACK, 1)  # Errors do not quote the batch.
-        try:
-            self._socket.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, _MAX_BATCH_BYTES)
-        except PermissionError:  # In a user namespace, net.core.wmem_max is the limit.
-            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _MAX_BATCH_BYTES)
-
-
-class _Table(KeptTable):
+class _Table(LargeTable):
     """One of the two tables. It remembers its last layout, so that it can commit only changes."""
 
     def __init__(self, name: str, priority: int, flags: int = 0) -> None:
@@ -125,60 +98,21 @@ class _Table(KeptTable):
         for chain, rules in old.chains.items():
             if rules != new.chains.get(chain):
                 yield self._message(_DELETE_RULE, 0, named(2, chain))
-        yield from (self._add_set(each) for each in new.sets if each not in old.sets)
+        yield from (self.add_address_set(each) for each in new.sets if each not in old.sets)
         for intervals in new.interval_sets - old.interval_sets:
-            yield from self._add_interval_set(intervals)
+            yield from self.add_interval_set(intervals)
         for each in old.sets | new.sets:
             before = old.sets.get(each, frozenset())
             after = new.sets.get(each, frozenset())
-            gone = ((address, b"") for address in before - after)
-            added = ((address, b"") for address in after - before)
-            yield from self._elements(_DELETE_ELEMENT, 0, each.name, gone)
-            yield from self._elements(_NEW_ELEMENT, CREATE, each.name, added)
+            yield from self.change_elements(each.name, gone=before - after, added=after - before)
         for chain, rules in new.chains.items():
             if rules != old.chains.get(chain):
                 yield from (self.add_rule(chain, rule) for rule in rules)
         for each in old.sets.keys() - new.sets.keys():
-            yield self._message(_DELETE_SET, 0, named(2, each.name))
+            yield self.delete_set(each.name)
         for intervals in old.interval_sets - new.interval_sets:
-            yield from self._delete_interval_set(intervals)
+            yield from self.delete_interval_set(intervals)
         yield from map(self.delete_chain, old.chains.keys() - new.chains.keys())
-
-    def _add_set(self, new: AddressSet) -> bytes:
-        key = number(4, new.version.key_type) + number(5, new.version.size)
-        return self._message(_NEW_SET, CREATE, named(2, new.name), key, number(10, 1))
-
-    def _add_interval_set(self, new: IntervalSet) -> Iterator[bytes]:
-        key = number(4, new.key_type) + number(5, new.key_bytes)
-        data = number(3, _INTERVALS)
-        if new.is_map:
-            data = number(3, _INTERVALS | _MAP) + number(6, _VERDICTS)
-        yield self._message(_NEW_SET, CREATE, named(2, new.name), key, data, number(10, 1))
-        yield from self._elements(_NEW_ELEMENT, CREATE, new.name, _bounds(new))
-
-    def _delete_interval_set(self, old: IntervalSet) -> Iterator[bytes]:
-        if old.is_map:  # Its elements must let go of the chains that the same batch deletes.
-            yield self._message(_DELETE_ELEMENT, 0, named(2, old.name))
-        yield self._message(_DELETE_SET, 0, named(2, old.name))
-
-    def _elements(
-        self, kind: int, flags: int, name: str, elements: Iterable[tuple[bytes, bytes]]
-    ) -> Iterator[bytes]:
-        encoded = [nest(1, nest(1, attribute(1, key)), data) for key, data in elements]
-        for at in range(0, len(encoded), _ELEMENTS):
-            some = nest(3, *encoded[at : at + _ELEMENTS])
-            yield self._message(kind, flags, named(2, name), some)
-
-
-def _bounds(of: IntervalSet) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the elements as nft does: an interval's first key, and the key after its last."""
-    end = number(3, _INTERVAL_END)
-    if of.intervals[0].first > 0:
-        yield bytes(of.key_bytes), end
-    for first, last, verdict in of.intervals:
-        yield first.to_bytes(of.key_bytes), verdict
-        if last + 1 < 256**of.key_bytes:
-            yield (last + 1).to_bytes(of.key_bytes), end
 
 
 class AccessTables:
@@ -188,7 +122,7 @@ class AccessTables:
         name = in_table_name(interface)
         self._owned = _Table(f"{PREFIX}/{name}", PRIORITY, _OWNER)
         self._copy = _Table(_COPY + name, PRIORITY + 1)
-        self._socket: _Socket | None = None
+        self._socket: LargeSocket | None = None
         self._lock = threading.Lock()
 
     @property
@@ -204,14 +138,14 @@ class AccessTables:
     def put(self, layout: Layout) -> None:
         """Bring both tables up to date. While one is replaced, the other is in force."""
         with self._lock:
-            self._socket = self._socket or _Socket()
+            self._socket = self._socket or LargeSocket()
             self._owned.put(layout, self._socket)
             self._copy.put(layout, self._socket)
 
     def put_plain(self, layout: Layout) -> None:
         """Bring the plain table up to date, and only then delete the other."""
         with self._lock:
-            self._socket = self._socket or _Socket()
+            self._socket = self._socket or LargeSocket()
             self._copy.put(layout, self._socket)
         if self.is_in_force:
             self.close()
@@ -240,5 +174,5 @@ def interfaces_with_copy(configured: Iterable[str]) -> set[str]:
 def probe(layout: Layout, *, is_owned: bool = True) -> None:
     """Raise OSError if this kernel cannot have such a table. No packet ever sees it."""
     table = _Table(f"{PREFIX}_probe", PRIORITY, _OWNER if is_owned else 0)
-    with closing(_Socket()) as through:
+    with closing(LargeSocket()) as through:
         through.request(nft.batch(*table.replacement(layout), table.delete()))

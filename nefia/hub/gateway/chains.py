@@ -14,7 +14,7 @@ import trio
 from nefia.base.execute import Execute
 from nefia.hub.access import tables as access
 from nefia.hub.connections.table import NAME as CONNECTIONS_TABLE
-from nefia.hub.gateway import isolation
+from nefia.hub.gateway import isolation_table
 from nefia.hub.gateway.table import PREFIX
 from nefia.linux import nftables as nft
 from nefia.linux.nftables import Chain
@@ -30,7 +30,7 @@ _FROM_LINK = re.compile(r'\biif(?:name)? "([^"*]+)"')
 async def of_others() -> list[Chain]:
     """List the forward chains of other programs. A large ruleset takes a while. Raises OSError."""
     found = await trio.to_thread.run_sync(nft.base_chains, nft.FORWARD, abandon_on_cancel=True)
-    own = (PREFIX, isolation.PREFIX, access.PREFIX, CONNECTIONS_TABLE)
+    own = (PREFIX, isolation_table.PREFIX, access.PREFIX, CONNECTIONS_TABLE)
     return [each for each in found if not each.table.startswith(own)]
 
 

@@ -23,6 +23,7 @@ from nefia.api.remarks.gateways import (
 )
 from nefia.base.clock import NodeClock, next_tick, sleep
 from nefia.base.execute import Execute, execute
+from nefia.hub.access.spans import Spans
 from nefia.hub.gateway import chains, firewalls, iptables, isolation
 from nefia.hub.gateway.firewalls import Findings
 from nefia.hub.gateway.nat import Nat, Survey, survey
@@ -36,7 +37,7 @@ from nefia.hub.gateway.table import GatewayTable
 from nefia.hub.link.device import link_exists
 from nefia.hub.link.foreign_links import ForeignLinks
 from nefia.hub.link.forwarding import to_turn_on, turn_on
-from nefia.services.kernel_events import ruleset_events
+from nefia.services.kernel_events import KernelEvents, link_events, ruleset_events
 
 POLL_SECONDS = 1.0
 """How often the link, the counters and the sysctls are read, which takes no program."""
@@ -104,11 +105,11 @@ class _Gateway:
             self.arrived += max(arrived - arrived_before, 0)
             self.passed += max(passed - passed_before, 0)
 
-    def begin_to_forward(self) -> None:
-        """Isolate the machine's other links, and only then turn forwarding on. Blocks."""
+    def begin_to_forward(self, limits: isolation.Isolation) -> None:
+        """Limit what the machine forwards, and only then turn forwarding on. Blocks."""
         for version in to_turn_on(self.versions):
             with suppress(OSError):  # `exposure` reports it.
-                isolation.begin(version, self.interface)
+                limits.begin(version)
         turn_on(self.interface, self.versions)
 
     def forget_packets(self) -> None:
@@ -163,7 +164,9 @@ class Gateways:
         """The interfaces whose gateways are to be removed, with the failed attempts."""
         self._woken = trio.Event()
         self._forwards = trio.Event()
-        """Set once a gateway has opened. The machine then forwards until it reboots."""
+        """Set once the machine may forward for a gateway. It then does so until it reboots."""
+        self._isolation = isolation.Isolation()
+        self._isolation_due = trio.Event()
         self._commits = trio.CapacityLimiter(1)
         """Keeps the commits in order, even those that nobody waits for any more."""
 
@@ -183,6 +186,16 @@ class Gateways:
         write_record(interface)
         with self._clock.deadline_scope(self._clock.now() + OPEN_SECONDS):
             await self._restore(gateway)
+
+    async def forward(self, interface: str, networks: Spans) -> None:
+        """Have a tunnel's packets forwarded, and let `networks` open connections to its devices.
+
+        Call it for each tunnel, even if it is no gateway, and before `open`.
+        """
+        if self._isolation.note_tunnel(interface, networks) and self._forwards.is_set():
+            self._isolation_due.set()  # The wait may end before it is this commit's turn.
+            with self._clock.deadline_scope(self._clock.now() + OPEN_SECONDS):
+                await self._in_order(self._restore_isolation)
 
     def close(self, interface: str) -> None:
         """Have the link's gateway removed soon. A saved ruleset can bring one without a record."""
@@ -224,17 +237,32 @@ class Gateways:
 
     async def _keep_isolation(self) -> None:
         """Forwarding stays on when the hub moves, so a standby restores these tables too."""
-        if not (has_turned_forwarding_on() or any(map(isolation.is_prepared, isolation.FAMILIES))):
+        if not (has_turned_forwarding_on() or any(map(isolation.is_prepared, isolation.SWITCHES))):
             await self._forwards.wait()
+        self._forwards.set()
         # Without nftables, `exposure` says that the machine forwards.
-        with suppress(OSError), closing(ruleset_events()) as watch:
-            while True:
-                for version in isolation.FAMILIES:
-                    with suppress(OSError):
-                        await self._in_order(partial(isolation.restore, version))
-                with self._clock.deadline_scope(next_tick(self._clock, RECHECK_SECONDS)):
-                    await watch.changed()
-                await sleep(self._clock, RESTORE_PAUSE_SECONDS)
+        with suppress(OSError), closing(ruleset_events()) as rules, closing(link_events()) as links:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._wake_isolation, rules)
+                nursery.start_soon(self._wake_isolation, links)
+                while True:
+                    self._isolation_due = trio.Event()
+                    await self._in_order(self._restore_isolation)
+                    with self._clock.deadline_scope(next_tick(self._clock, RECHECK_SECONDS)):
+                        await self._isolation_due.wait()
+                    await sleep(self._clock, RESTORE_PAUSE_SECONDS)
+
+    async def _wake_isolation(self, events: KernelEvents) -> None:
+        while True:
+            await events.changed()
+            self._isolation_due.set()
+            await sleep(self._clock, RESTORE_PAUSE_SECONDS)
+
+    def _restore_isolation(self) -> None:
+        """Blocks. If a table is missing, `exposure` reports that."""
+        for version in isolation.SWITCHES:
+            with suppress(OSError):
+                self._isolation.restore(version)
 
     async def _keep_gateways(self) -> None:
         try:
@@ -323,7 +351,7 @@ class Gateways:
         if gateway.interface not in self._open:
             return
         if to_turn_on(gateway.versions):
-            await self._in_order(gateway.begin_to_forward)
+            await self._in_order(partial(gateway.begin_to_forward, self._isolation))
         else:
             turn_on(gateway.interface, gateway.versions)
 

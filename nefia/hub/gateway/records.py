@@ -15,8 +15,22 @@ def record_of(interface: str) -> Path:
 
 
 def forwarding_record(version: int) -> Path:
-    """It exists if nefia has turned forwarding on, and names the links for `isolation`."""
+    """It exists if nefia has turned forwarding on."""
     return FORWARDING_RECORDS / _in_this_network(f"ipv{version}")
+
+
+def routing_record() -> Path:
+    """It names the links that forwarded IPv4 before that."""
+    return FORWARDING_RECORDS / _in_this_network("routing")
+
+
+def tunnel_record(interface: str) -> Path:
+    """It names the networks that may open connections to the tunnel's devices."""
+    return FORWARDING_RECORDS / _in_this_network(f"tunnel-{interface}")
+
+
+def forwarded_tunnels() -> list[str]:
+    return _interfaces_in(FORWARDING_RECORDS, tunnel_record("").name)
 
 
 def has_turned_forwarding_on() -> bool:
@@ -36,8 +50,12 @@ def write_record(interface: str) -> None:
 
 def recorded_interfaces() -> list[str]:
     with suppress(OSError):
-        prefix = record_of("").name
-        return [
-            name.removeprefix(prefix) for name in os.listdir(RECORDS) if name.startswith(prefix)
-        ]
+        return _interfaces_in(RECORDS, record_of("").name)
+    return []
+
+
+def _interfaces_in(directory: Path, prefix: str) -> list[str]:
+    with suppress(OSError):
+        names = os.listdir(directory)
+        return [name.removeprefix(prefix) for name in names if name.startswith(prefix)]
     return []

@@ -21,30 +21,35 @@ CT_STATE = 0
 CT_DIRECTION = 1
 CT_STATUS = 2
 CT_LABELS = 13
+INPUT_NAME = 6
+OUTPUT_NAME = 7
+NAME_BYTES = 16
 
-_INPUT_NAME = 6
-_OUTPUT_NAME = 7
 _VRF_MEMBER_NAME = 34
-_NAME_BYTES = 16
 _TCP_FLAGS_AT = 13
 _BITS = struct.Struct("=I")
 
 
 def comes_from(interface: str, relation: int = EQUAL) -> bytes:
-    return _has_name(_INPUT_NAME, relation, interface)
+    return has_name(INPUT_NAME, interface, relation)
 
 
 def comes_from_vrf_member(interface: str, relation: int = EQUAL) -> bytes:
     """In a VRF, `comes_from` sees the name of the VRF. Only input and forward chains take this."""
-    return _has_name(_VRF_MEMBER_NAME, relation, interface)
+    return has_name(_VRF_MEMBER_NAME, interface, relation)
 
 
 def goes_to(interface: str, relation: int = EQUAL) -> bytes:
-    return _has_name(_OUTPUT_NAME, relation, interface)
+    return has_name(OUTPUT_NAME, interface, relation)
 
 
-def _has_name(key: int, relation: int, interface: str) -> bytes:
-    return nft.load_meta(key) + nft.compare(relation, interface.encode().ljust(_NAME_BYTES, b"\0"))
+def has_name(key: int, interface: str, relation: int = EQUAL) -> bytes:
+    name = interface.encode(errors="surrogateescape")
+    return nft.load_meta(key) + nft.compare(relation, name.ljust(NAME_BYTES, b"\0"))
+
+
+def name_begins(key: int, prefix: str) -> bytes:
+    return nft.load_meta(key) + nft.equals(prefix.encode())
 
 
 def is_protocol(protocol: int, relation: int = EQUAL) -> bytes:
@@ -64,6 +69,7 @@ def _has_any(key: int, bits: bytes) -> bytes:
     return load_ct(key) + nft.mask(bits) + nft.compare(UNEQUAL, bytes(len(bits)))
 
 
+IS_REPLY = load_ct(CT_DIRECTION) + nft.equals(b"\1")
 IS_RELATED = _has_any(CT_STATE, _BITS.pack(0b100))
 IS_NEW = _has_any(CT_STATE, _BITS.pack(0b1000))
 HAS_SOURCE_NAT = _has_any(CT_STATUS, _BITS.pack(0b10000))

@@ -14,7 +14,9 @@ from nefia.api.hub.access import Rule
 from nefia.api.remarks.access import NothingBehindGateway
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, network_text
 from nefia.hub.access import closed_gateway
+from nefia.hub.access.named_networks import named_networks
 from nefia.hub.access.restriction import Restriction
+from nefia.hub.access.spans import Spans
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.link.routes import routed_networks
 from nefia.hub.peers import claims
@@ -140,6 +142,8 @@ class Admission:
     renews it."""
     review: Review = field(factory=Review)
     """The admitted devices whose rights deserve a look. Without access rules there are none."""
+    named_networks: Spans = field(factory=Spans)
+    """The networks that the devices' routes and the access rules name."""
     closed_gateway: NothingBehindGateway | None = None
     """It applies only if the tunnel is a gateway."""
 
@@ -207,6 +211,7 @@ def admit(
         restriction=Restriction.of(access, admitted, groups) if access else None,
         ungrouped_people=_ungrouped_people(service, groups, registry),
         review=_review(active.values(), registry, access) if access else Review(),
+        named_networks=_named_networks(service, active, registry),
         closed_gateway=registry.closed_gateway(service, hub) if admitted else None,
     )
 
@@ -230,6 +235,14 @@ def _of_records(
                 f"{record.name} is not admitted: its preshared key needs the old PrivateKey"
             )
     return peers, problems
+
+
+def _named_networks(service: str, keys: Iterable[str], registry: PeerRegistry) -> Spans:
+    routes = set(registry.usual_routes(service) or ())
+    for key in keys:
+        if profile := registry.profiles.get((service, key)):
+            routes.update(profile.client.routes or ())
+    return named_networks(routes, registry.policy_of(service))
 
 
 def _review(peers: Iterable[TunnelPeer], registry: PeerRegistry, access: TunnelAccess) -> Review:

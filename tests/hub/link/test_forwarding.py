@@ -10,10 +10,11 @@ from tests.lab.hosts import TOOLS, Host, needs
 pytestmark = [pytest.mark.netns, needs(*TOOLS, "iptables-nft")]
 
 TURN_ON = "from nefia.hub.link import forwarding; forwarding.turn_on('lo', [4])"
-OPEN = """from nefia.hub.gateway.keeper import _Gateway
+OPEN = """from nefia.hub.gateway.isolation import Isolation
+from nefia.hub.gateway.keeper import _Gateway
 gateway = _Gateway("wg0")
 gateway.versions = [4]
-gateway.begin_to_forward()
+gateway.begin_to_forward(Isolation())
 """
 FLUSH = """import subprocess
 subprocess.run(["nft", "delete table inet nefia_isolation/ipv4"], capture_output=True)
