@@ -170,7 +170,7 @@ class Interruptible(Protocol):
 
 @runtime_checkable
 class ReloadsFiles(Protocol):
-    """A service that takes changed `files` without a restart, and so in its turn: a unit."""
+    """A service that may take changed `files` without a restart, and so in its turn: a unit."""
 
     async def would_reload(self) -> bool:
         """Return whether `refresh` would reload it now. Raises ServiceFailed."""

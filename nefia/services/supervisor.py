@@ -25,7 +25,7 @@ early if a failure moves the services, or if a virtual IP or tunnel fails at all
 
 A reload may replace the list at any time. The services that it removes are *outgoing*: they are
 looked after until their turn to leave, and the new services start after that. A service whose files
-have changed is replaced in the same way, unless it can reload them, which it does in its turn.
+have changed is replaced in the same way, unless it has `reload: true`, and reloads in its turn.
 """
 
 from __future__ import annotations

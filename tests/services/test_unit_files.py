@@ -58,13 +58,39 @@ async def started(kind: type[ExternalService], config, *others) -> ExternalServi
     return service
 
 
-async def unit_with(*files: Path) -> ExternalService:
-    config = SystemdConfig(name="a", unit="a.service", files=tuple(map(str, files)))
+async def unit_with(*files: Path, **keys) -> ExternalService:
+    config = SystemdConfig(name="a", unit="a.service", files=tuple(map(str, files)), **keys)
     return await started(UnitService, config)
 
 
-async def test_a_unit_is_reloaded_once_for_each_change(systemd: Systemd, file: Path) -> None:
+async def test_changed_files_restart_a_unit_that_could_reload(systemd: Systemd, file: Path):
     unit = await unit_with(file)
+    assert await unit.refresh()
+    await trio.Path(file).write_text("two")
+    assert not await unit.would_reload()
+    assert not await unit.refresh()
+    assert systemd.reloads == 0
+
+
+@pytest.mark.parametrize("reload", [False, True])
+async def test_a_reload_by_hand_spares_the_restart_only_with_the_key(systemd, file, reload):
+    unit = await unit_with(file, reload=reload)
+    await trio.Path(file).write_text("two")
+    assert await unit.reload() is None
+    assert await unit.refresh() == reload
+    assert systemd.reloads == 1
+
+
+async def test_the_push_that_adds_the_key_reloads_already(systemd: Systemd, file: Path) -> None:
+    unit = await unit_with(file)
+    await trio.Path(file).write_text("two")
+    assert unit.adopt(evolve(unit.config, reload=True))
+    assert await unit.refresh()
+    assert systemd.reloads == 1
+
+
+async def test_a_unit_is_reloaded_once_for_each_change(systemd: Systemd, file: Path) -> None:
+    unit = await unit_with(file, reload=True)
     for reloads, change in enumerate(
         (str, lambda: file.write_text("2"), lambda: file.chmod(0o400))
     ):
@@ -78,7 +104,7 @@ async def test_a_unit_is_reloaded_once_for_each_change(systemd: Systemd, file: P
 async def test_what_cannot_reload_is_restarted(systemd: Systemd, file: Path) -> None:
     systemd.shown["CanReload"] = "no"
     command = CommandConfig(name="a", run=("true",), files=(str(file),))
-    services = await unit_with(file), await started(ProgramService, command)
+    services = await unit_with(file, reload=True), await started(ProgramService, command)
     assert [await each.refresh() for each in services] == [True, True]
     await trio.Path(file).write_text("two")
     assert not await services[0].would_reload()
@@ -95,7 +121,7 @@ async def test_a_worker_restarts_with_the_files_of_another_service(file: Path) -
 
 
 async def test_a_failed_reload_is_a_warning_until_one_succeeds(systemd: Systemd, file: Path):
-    unit = await unit_with(file)
+    unit = await unit_with(file, reload=True)
     await trio.Path(file).write_text("two")
     systemd.error = "it failed"
     with pytest.raises(ServiceFailed):
@@ -107,7 +133,7 @@ async def test_a_failed_reload_is_a_warning_until_one_succeeds(systemd: Systemd,
 
 
 async def test_another_list_of_files_needs_no_restart(systemd: Systemd, file: Path) -> None:
-    unit = await unit_with()
+    unit = await unit_with(reload=True)
     for files in ((str(file),), ()):
         assert unit.adopt(evolve(unit.config, files=files, validate=("true",)))
         assert await unit.refresh()

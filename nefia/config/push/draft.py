@@ -15,9 +15,7 @@ from attrs import frozen
 from msgspec import UNSET
 
 from nefia.base.errors import Conflict, NefiaError
-from nefia.base.feature_levels import (
-    SAFE_DEFAULTS_LEVEL,
-)
+from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL, TRIALS_LEVEL
 from nefia.base.text import format_size
 from nefia.config.data_places import Place, local_data_of, places_by_service
 from nefia.config.files.sets import contents_of
@@ -41,6 +39,7 @@ from nefia.config.service_files import MAX_SCRIPT_BYTES, files_of, named_paths
 
 KEY_LEVELS = dict.fromkeys(("accept_unfenced", *DATA_KEYS, *GRANT_KEYS), SAFE_DEFAULTS_LEVEL)
 KEY_LEVELS |= dict.fromkeys(("before_start", "before_start_timeout", "umask"), SAFE_DEFAULTS_LEVEL)
+KEY_LEVELS |= dict.fromkeys(("reload",), TRIALS_LEVEL)
 """The feature level from which a member can load a service with each of these keys."""
 
 

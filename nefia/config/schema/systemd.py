@@ -9,7 +9,7 @@ from attrs import field, frozen
 from nefia.base.text import InvalidValue
 from nefia.config.schema.data import WithData
 from nefia.config.schema.grants import keys_key, queues_key
-from nefia.config.schema.keys import Kind, Scalar, described, shown
+from nefia.config.schema.keys import BOOLEAN, Kind, Scalar, described, shown
 from nefia.config.schema.service_base import finishes_jobs_key, kind_of
 
 DROP_IN_NAME = "zz-nefia.conf"
@@ -59,6 +59,17 @@ class SystemdConfig(WithData):
         metadata=described(
             Kind("unit name", _unit), None, "The service unit, such as `nginx.service`."
         )
+    )
+    reload: bool = field(
+        default=False,
+        eq=False,  # A change of this key is no reason to restart the unit.
+        metadata=described(
+            BOOLEAN,
+            False,
+            "Apply changed `files` with the unit's `ExecReload=`, instead of restarting it. A push "
+            "then [does not test the start](../guides/files.md#reload-instead-of-restart) that a "
+            "failover needs.",
+        ),
     )
     finishes_jobs: bool = finishes_jobs_key()
     queues: tuple[str, ...] = queues_key()

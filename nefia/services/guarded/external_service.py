@@ -415,7 +415,7 @@ class UnitService(ExternalService[SystemdConfig]):
         return not self._is_outdated and await self.has_its_files()
 
     async def would_reload(self) -> bool:
-        if await self._is_up_to_date():
+        if not self.config.reload or await self._is_up_to_date():
             return False
         [shown] = await systemd_units.show([self.config.unit], "CanReload")
         return shown["CanReload"] == "yes"
@@ -424,6 +424,8 @@ class UnitService(ExternalService[SystemdConfig]):
         """A failed reload causes no restart, which the same files would probably fail too."""
         if await self._is_up_to_date():
             return True
+        if not self.config.reload:
+            return False  # A program may ignore at a reload what makes its next start fail.
         why_not = await self.reload()
         return not why_not
 
@@ -435,9 +437,11 @@ class UnitService(ExternalService[SystemdConfig]):
             self._is_outdated |= not files.items() <= self._files.items()
             raise
         if why_not is None:
-            self._intended = None
-            self._note_files(files)
+            self._intended = files
+            self._unintended = []
             self._is_outdated = False
+            if self.config.reload:  # Otherwise the push of these files still has to test a start.
+                self._files = files
         return why_not
 
     def status(self) -> ServiceDetail:

@@ -14,6 +14,7 @@ SERVICE = f"""\
     unit: haproxy
     files: [/{HAPROXY}]
     validate: [haproxy, -c, -f, /{HAPROXY}]
+    reload: true
 """
 FRONTEND = """
 frontend site

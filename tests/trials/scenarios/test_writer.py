@@ -20,6 +20,7 @@ SERVICE = """\
     kind: systemd
     unit: app
     files: [/srv/app/conf.d]
+    reload: true
     validate: [sh, -c, "sleep $(cat /etc/pause 2>&- || echo 0); ! grep -r invalid /srv/app/conf.d"]
 """
 LISTING = "cd /srv/app && find . -printf '%p %u %g %m %l\\n' | sort && grep -r . ."
