@@ -178,10 +178,12 @@ def config_digests(config: Config) -> dict[str, str]:
         values |= {key: value for key, value in found if not key.endswith(per_node)}
         # Earlier versions have the default `retry`, and a rolling upgrade must show no drift. So
         # `auto` is compared as `retry`, and under a key of its own.
-        is_auto = service.on_failure == AUTO
+        is_auto = service.on_failure in (AUTO, None)
         values[f"{prefix}on_failure is auto"] = is_auto
         if is_auto:
             values[f"{prefix}on_failure"] = RETRY
+        if service.is_worker:  # Its default is `auto` for 0.10.0, which ignores this key.
+            values[f"{prefix}on_failure is the default"] = service.on_failure is None
         compared = {**compared_stop_timeout(service), **kind_of(service).compared_as}
         values |= {prefix + key: value for key, value in compared.items()}
     digests = {key: _digest_of_setting(value) for key, value in values.items()}

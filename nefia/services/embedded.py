@@ -43,6 +43,7 @@ class EmbeddedConfig:
     start_timeout: float = PROGRAM_STOP_SECONDS
     stop_timeout: float = PROGRAM_STOP_SECONDS
     on_failure: str = RETRY
+    requires: None = None
 
 
 @define(eq=False)

@@ -110,7 +110,9 @@ class Supervisable(Protocol):
     @property
     def stop_timeout(self) -> float: ...
     @property
-    def on_failure(self) -> str: ...
+    def on_failure(self) -> str | None: ...
+    @property
+    def requires(self) -> tuple[str, ...] | None: ...
 
 
 class Service(Protocol):
@@ -182,6 +184,14 @@ class UsesFiles(Protocol):
 
     async def has_its_files(self) -> bool:
         """Return whether they are those of its last start. Raises ServiceFailed."""
+
+
+@runtime_checkable
+class MayRunOnce(Protocol):
+    """A service whose settings do not show whether it is a server or a kind of hook: a unit."""
+
+    def runs_once(self) -> bool:
+        """Return whether its start does a job and ends, as with `Type=oneshot`."""
 
 
 @runtime_checkable

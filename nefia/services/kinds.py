@@ -72,6 +72,8 @@ class Kind:
     """A command that has to succeed once during its start, before its health checks."""
     before_start_seconds: float = 0.0
     """How long its start may take before `start_timeout` begins."""
+    prepares_machine: bool = False
+    """Its start makes what any later service may need, such as an address or a schema."""
     failure_hint: Callable[[str], str] = lambda error: ""
     """Returns a clause with which to end one of its errors, or ""."""
     obstacle: Callable[[AddressMonitor], str] = lambda monitor: ""
@@ -111,18 +113,21 @@ def kind_of(config: Supervisable) -> Kind:
                 guarded=partial(service, config),
                 ready=config.ready,
                 before_start_seconds=config.before_start_timeout if config.before_start else 0.0,
+                prepares_machine=bool(config.before_start),
                 failure_hint=partial(failure_hint, config),
             )
         case HookConfig():
             return Kind(
                 fences=fencing_status.of_commands,
                 guarded=partial(HookService, config),
+                prepares_machine=True,
                 has_leftovers=False,  # The guard learns of these from `Promotions.orphans`.
             )
         case WireguardConfig():
             return Kind(
                 fences=fencing_status.in_kernel,
                 guarded=partial(TunnelLink, config),
+                prepares_machine=True,
                 needs_right_clock=True,
                 watch=lambda monitor: monitor.links.failure(
                     lambda: monitor.links.why_down(config.interface)
@@ -135,6 +140,7 @@ def kind_of(config: Supervisable) -> Kind:
             return Kind(
                 fences=fencing_status.in_kernel,
                 guarded=partial(AddressService, config),
+                prepares_machine=True,
                 obstacle=lambda monitor: monitor.why_no_link(config),
                 watch=lambda monitor: monitor.watch(config),
                 fence_without_guard=partial(remove_by_force, config),

@@ -40,7 +40,7 @@ class Phase(Enum):
     # It waits. In these five phases it starts as soon as the reason for its wait is gone.
 
     QUEUED = auto()
-    """An earlier service is not ready yet, or one that a reload has removed has yet to stop."""
+    """An earlier service holds it up, or one that a reload has removed has yet to stop."""
     HELD_FOR_JOBS = auto()
     """A reload has added or changed it, and a worker that the reload has removed still has jobs."""
     BLOCKED = auto()
@@ -246,7 +246,7 @@ LET_LATER_ONES_START = (
     Phase.STOPPED,
     Phase.PAUSED,
 )
-"""The service holds up the later ones in the list until it first reaches one of these phases."""
+"""The service holds up later ones (`start_order`) until it first reaches one of these phases."""
 
 MAY_HAVE_JOBS = (Phase.STARTING, Phase.RUNNING, Phase.BETWEEN_BATCHES, Phase.FINISHING_JOBS)
 """A planned stop waits until no worker is in one of these phases (`node.job_wait`)."""

@@ -2,7 +2,7 @@
 
 Changes of state go to watchers and the history. Failures also go to the leader's placement, which
 may move the services to another node. The service's `on_failure` says when: `yield` at the first
-failure, `auto` after several, and `retry` never.
+failure, `auto` after several, and `retry` never. `_on_failure_of` has its default.
 """
 
 from __future__ import annotations
@@ -60,25 +60,30 @@ class Reports:
 
     def failed(self, each: Supervised) -> None:
         self._history.failed(each)
-        may_move = each.is_vital or each.companion_of is not None
-        on_failure = each.service.config.on_failure if may_move else RETRY
-        if on_failure == AUTO and self._supervisor().would_block_others(each):
-            return
+        on_failure = self._on_failure_of(each)
         if on_failure == YIELD or (on_failure == AUTO and each.failures >= AUTO_FAILURES):
             self._to_move[each.name] = each
             self._move_wanted.set()
 
+    def _on_failure_of(self, each: Supervised) -> str:
+        if not each.is_vital and each.companion_of is None:
+            return RETRY
+        if each.service.config.on_failure:
+            return each.service.config.on_failure
+        # A task may kill its worker on any node, and a move would interrupt the others' clients.
+        if each.is_worker and not all(it.is_worker for it in self._supervisor().vital):
+            return RETRY
+        return AUTO
+
     async def _move_on_failure(self) -> None:
-        placement = self._node.placement
+        records = self._node.placement.records
         while True:
             while self._to_move:
                 name, each = self._to_move.popitem()
                 if each.service.config.on_failure == YIELD:
-                    await placement.records.service_failed()
-                    continue
-                others_may_start = await placement.records.give_up(name, has_run=each.has_run)
-                if others_may_start and not placement.has_better_leader:
-                    self._supervisor().go_on_without(each)
+                    await records.service_failed()
+                else:
+                    await records.give_up(name)
             self._move_wanted = trio.Event()
             await self._move_wanted.wait()
 

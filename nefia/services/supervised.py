@@ -8,7 +8,7 @@ import trio
 from attrs import define, field
 
 from nefia.services import phases
-from nefia.services.interface import Interruptible, Service, ServiceState, StartsInParts
+from nefia.services.interface import Interruptible, MayRunOnce, Service, ServiceState, StartsInParts
 from nefia.services.kinds import kind_of
 from nefia.services.phases import Phase
 from nefia.state.cluster.placement import AUTO_FAILURES
@@ -86,6 +86,13 @@ class Supervised:
     @property
     def carries_clients(self) -> bool:
         return kind_of(self.service.config).carries_clients
+
+    @property
+    def prepares_machine(self) -> bool:
+        """True if the later services need it, unless they have `requires`."""
+        if isinstance(self.service, MayRunOnce):
+            return self.service.runs_once()
+        return kind_of(self.service.config).prepares_machine
 
     # What follows from its phase.
 

@@ -8,10 +8,10 @@ methods here then decide everything:
 * `_advance` gives the services their turns: first to stop, and then to start.
 * `_take` follows the table, and cancels the work of the old phase.
 
-A service that is not ready holds up the later services, since they may need it. So a service that
-is not *vital*, such as the portal, starts last, wherever it is listed. A *companion* is not in
-nefia.yaml: a feature adds it to another service. It starts as soon as that service runs, and holds
-up no other. It is not vital, but its failures move the services too.
+`start_order` says whose turn it is to start. A service that is not *vital*, such as the portal,
+starts last, wherever it is listed. A *companion* is not in nefia.yaml: a feature adds it to another
+service. It starts as soon as that service runs, and holds up no other. It is not vital, but its
+failures move the services too.
 
 Two things can block a start. An *obstacle*, such as an interface that is down, concerns one
 service. A *hold*, such as a pushed configuration that is not installed yet, concerns all.
@@ -55,6 +55,7 @@ from nefia.services.interface import (
 )
 from nefia.services.kinds import kind_of
 from nefia.services.phases import OPERATOR_RESTARTS, OPERATOR_STOPS, Event, Phase
+from nefia.services.start_order import StartOrder
 from nefia.services.supervised import Supervised
 from nefia.state.cluster.placement import AUTO_FAILURES
 
@@ -112,8 +113,7 @@ class Supervisor:
         self.all.sort(key=lambda each: not each.is_vital)
         self._removed: list[Supervised] = []
         """The services that a reload has taken out of `all`, until nothing is left of them."""
-        self._to_start: dict[Supervised, None] = {}
-        """The services that the later ones still wait for, in order. The first has its turn."""
+        self._to_start = StartOrder()
         self._to_stop: list[Supervised] = []
         """The services that have to leave, in order. The first has its turn."""
         self._is_comparing = False
@@ -312,7 +312,7 @@ class Supervisor:
     def _has_turn(self, each: Supervised) -> bool:
         if self._to_stop or self._is_comparing:
             return False
-        return each is next(iter(self._to_start))
+        return self._to_start.has_turn(each)
 
     def _follows_jobs(self, each: Supervised) -> bool:
         """Return whether a new service must wait for the jobs of a worker that a reload removed.
@@ -369,16 +369,15 @@ class Supervisor:
             self._to_stop = others or self._outgoing  # Another reload may have come meanwhile.
 
     def _start_in_turn(self) -> None:
-        """Let the next service start, once the one before it runs or has a reason not to."""
-        while first := next(iter(self._to_start), None):
-            self._reconsider(first)
-            if self._is_comparing or first.awaits_files:
+        """Let the next service start, once the one before it runs, fails or has a reason not to."""
+        for each in self._to_start.turns():
+            self._reconsider(each)
+            if self._is_comparing or each.awaits_files:
                 return
-            if first.phase is Phase.BLOCKED and self._hold():
+            if each.phase is Phase.BLOCKED and self._hold():
                 return  # Unlike an obstacle, a hold keeps the order.
-            if first.phase not in phases.LET_LATER_ONES_START and not first.companion_of:
-                return
-            del self._to_start[first]
+            if each.phase in phases.LET_LATER_ONES_START or each.companion_of:
+                self._to_start.leave(each)
 
     def _reconsider(self, each: Supervised) -> None:
         if self._running and each.phase in phases.WAITING:
@@ -445,7 +444,7 @@ class Supervisor:
                 self._running = None
                 self._stop_reason = None
                 self._all_have_run = False
-                self._to_start = {}
+                self._to_start = StartOrder()
                 self._to_stop = []
 
     def _enqueue(self, services: Sequence[Supervised]) -> None:
@@ -453,17 +452,13 @@ class Supervisor:
         if not self._running or self._stop_reason is not None:
             return
         nursery, tenure = self._running
-        self._line_up(services)
+        self._to_start.line_up(services, self.all)
         for each in services:
             each.clear_record()
             each.term = tenure.term
             step = self._next_step(each)
             self._take(each, Event.QUEUE if step is Event.START else step)  # `_advance` follows.
             nursery.start_soon(self._supervise, each, tenure)
-
-    def _line_up(self, services: Sequence[Supervised]) -> None:
-        queued = {*self._to_start, *services}
-        self._to_start = {each: None for each in self.all if each in queued}
 
     def pause_workers(self, reason: str) -> None:
         """Have all workers finish their jobs and stop, and start none until `resume_workers`."""
@@ -612,11 +607,6 @@ class Supervisor:
             raise ServiceFailed(f"{name} does not run here: it is {each.state.value}")
         return await each.service.reload()
 
-    def go_on_without(self, each: Supervised) -> None:
-        """Let the later services start, although this one keeps failing."""
-        self._to_start.pop(each, None)
-        self._advance()
-
     # Reloads.
 
     def replace(
@@ -686,7 +676,7 @@ class Supervisor:
         self._removed += reversed(removed)
         self._removed.sort(key=lambda each: each.position, reverse=True)
         for each in reversed(removed):
-            self._to_start.pop(each, None)
+            self._to_start.leave(each)
             if each.phase in phases.WAITING:
                 self._leave(each)
             elif each.is_worker:
@@ -731,7 +721,7 @@ class Supervisor:
             would_reload = service.would_reload if isinstance(service, ReloadsFiles) else None
             if would_reload and await self._ask(each, would_reload) and self._running:
                 each.refreshes += 1
-                self._line_up([each])
+                self._to_start.line_up([each], self.all)
                 self._running[0].start_soon(self._reload_in_turn, each)
             else:
                 await self._apply_files(each)
@@ -854,29 +844,17 @@ class Supervisor:
         return any(each.name == name and each.phase in phases.STARTED for each in self._active)
 
     async def until_passed(self, each: Supervised) -> None:
-        """Wait until the later services need not wait for this one any more."""
-        while each in self._to_start:
+        """Wait until the service is ready, or is known not to be ready soon."""
+        while self._to_start.is_due(each):
             await self._advanced.wait()
 
-    def would_block_others(self, each: Supervised) -> bool:
-        """Return True if the service has never run, although later services do.
-
-        A reload has then added it, and its fault is probably in the configuration. On another node
-        it would fail too, and the later services would wait for it.
-        """
-        vital = self.vital
-        if each.has_run or each not in vital:
-            return False
-        later = vital[vital.index(each) + 1 :]
-        return any(other.state is ServiceState.RUNNING for other in later)
-
     def why_not_launched(self, each: Supervised) -> str:
-        """Name the failing service, if any, behind which this one waits."""
-        first = next(iter(self._to_start), each)
-        if each.phase is not Phase.QUEUED or first is each or not first.failures:
+        """Name the broken service, if any, for which this one waits."""
+        cause = self._to_start.cause_of_wait(each)
+        if each.phase is not Phase.QUEUED or cause is None:
             return ""
         return (
-            f"it waits for {first.name}; to go on without it, run nefia service stop {first.name}"
+            f"it waits for {cause.name}; to go on without it, run nefia service stop {cause.name}"
         )
 
     def status(self) -> list[ServiceStatus]:

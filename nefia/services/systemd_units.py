@@ -216,6 +216,8 @@ class Units:
         self._changed: list[str] = []
         """The units whose files systemd has yet to read. That waits for their next start, because
         a `daemon-reload` also applies the unfinished edits of all other units."""
+        self._types: dict[str, str] = {}
+        """The Type= of each unit, as systemd has last shown it."""
         self._mistakes: list[Remark] = []
         self._reviewed: dict[str, Shown] = {}
         self._polls_since_review = 0
@@ -229,6 +231,10 @@ class Units:
 
     def reconfigured(self) -> None:
         self._reconfigured.set()
+
+    def may_be_oneshot(self, unit: str) -> bool:
+        """Until systemd has answered, any unit may be the one that mounts a volume."""
+        return self._types.get(unit, "oneshot") == "oneshot"
 
     def remarks(self) -> list[Remark]:
         strays = [StrayUnitRuns(unit, error) for unit, error in self._unstoppable.items()]
@@ -306,6 +312,7 @@ class Units:
             shown = await _show_by_unit(units, *_POLLED)
         except ServiceFailed:
             return None
+        self._types = {unit: shown[unit]["Type"] for unit in shown}
         for channel, unit in watched.items():
             if reason := _why_ended(shown[unit]):
                 with suppress(trio.WouldBlock):

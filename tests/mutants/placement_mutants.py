@@ -58,11 +58,18 @@ PLACEMENT_MUTANTS = (
         "::test_a_second_switchover_is_refused_and_does_not_disturb_the_first",
     ),
     _mutant(
-        "services: the later services start without one that has never run",
-        "node/placement/records.py",
-        "return more.has_run and is_recorded",
-        "return is_recorded",
-        "node/test_node_auto.py::test_later_services_wait_for_one_that_has_never_run",
+        "services: a service starts without a broken one that it needs",
+        "services/start_order.py",
+        "if self._needs(each, earlier):",
+        "if False:",
+        "node/test_node_requires.py::test_a_service_that_needs_no_broken_one_runs",
+    ),
+    _mutant(
+        "services: a broken service holds up all later ones",
+        "services/start_order.py",
+        "if not each.has_failed:",
+        "if True:",
+        "node/test_node_requires.py::test_a_service_that_needs_no_broken_one_runs",
     ),
     _mutant(
         "election: a timeout voids the votes that are being stored",

@@ -337,9 +337,9 @@ class StagedNode:
     def set_strikes(self, name, strikes: Strikes):
         self.remember(Remember(STRIKES, name, text_of(strikes)))
 
-    def gave_up(self, names, service, *, has_run=False):
+    def gave_up(self, names, service):
         digests = {name: self.health.report_of(name).settings for name in names}
-        self.remember(Attempts(digests, has_run=has_run).stored_for(service))
+        self.remember(Attempts(digests).stored_for(service))
 
     def run_everywhere(self, *services):
         """Configure these services on all members, and record them as the cluster's."""

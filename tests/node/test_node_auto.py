@@ -6,6 +6,7 @@ from attrs import evolve
 
 from nefia.admin.why import explain
 from nefia.base.errors import GuardLost
+from nefia.config.schema.services import HookConfig
 from nefia.raft.effects import Role
 from nefia.state.cluster.events import shown
 from tests.admin.statuses import received
@@ -79,16 +80,16 @@ async def test_a_common_fault_leaves_the_later_services_running(services):
     break_on(services, "a", "n1", "n2", "n3")
     await trio.sleep(8)
     assert leaders(services) == ["n1", "n2", "n3"]
-    assert [life.node for life in services.lives.lives if life.service == "b"] == ["n1", "n3"]
+    assert [life.node for life in services.lives.lives if life.service == "b"] == ["n1", "n2", "n3"]
     assert [(life.node, life.service) for life in services.lives.running()] == [("n3", "b")]
 
 
-async def test_later_services_wait_for_one_that_has_never_run(nodes, nursery):
-    """It may be their firewall, or their disk."""
+async def test_later_services_wait_on_every_node_for_one_that_they_need(nodes, nursery):
+    """A hook may be their firewall, or their disk."""
     services = ServiceCluster(nodes, nursery, names=())
     await nodes.form("n1", "n2", "n3")
     for name in ("n2", "n3", "n1"):
-        await services.reload(name, A, B)
+        await services.reload(name, HookConfig(name="a"), B)
         stub(services, name, "a").broken = "it has a mistake"
     await trio.sleep(8)
     assert (leaders(services), services.lives.lives) == (["n1", "n2", "n3"], [])
@@ -148,13 +149,9 @@ async def test_a_new_service_that_cannot_start_does_not_take_the_later_ones_down
     for name in ("n2", "n3", "n1"):
         await services.reload(name, C, A, B, D)
         stub(services, name, "c").broken = "it has a mistake"
-    await trio.sleep(4)
-    assert [(life.node, life.service) for life in services.lives.running()] == [
-        ("n1", "a"),
-        ("n1", "b"),
-    ]
-    waiting = services.cluster.up["n1"].node.services.view("d")
-    assert waiting.error == "it waits for c; to go on without it, run nefia service stop c"
+    await trio.sleep(8)
+    running = [(life.node, life.service) for life in services.lives.running()]
+    assert running == [("n3", "a"), ("n3", "b"), ("n3", "d")]
 
 
 @pytest.mark.release

@@ -2,6 +2,7 @@
 
 import pytest
 import trio
+from attrs import evolve
 
 from nefia.services.interface import BatchEnded
 from tests.node.job_site import APP, WORKER, Site
@@ -64,6 +65,6 @@ async def test_no_batch_begins_while_a_push_is_installed(ends_batch, nodes, nurs
 
 
 async def test_a_worker_that_cannot_begin_its_next_batch_moves(ends_batch, nodes, nursery):
-    site = await formed(nodes, nursery)
+    site = await Site(nodes, nursery, APP, evolve(WORKER, on_failure="auto")).form()
     site.break_for_good("job")
     await nodes.until(lambda: site.running_on().get("job") in ("n2", "n3"))

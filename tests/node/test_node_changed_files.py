@@ -74,14 +74,16 @@ async def test_a_server_starts_only_after_its_migration(site):
 
 
 async def test_a_failing_migration_keeps_the_new_code_from_serving(site):
+    migrating = evolve(A, before_start=("true",), on_failure="retry")
+    site.stub("a").config = migrating
     site.stub("a").broken = "no such column"
     site.change_files("ac")
-    await site.services.reload("n1", A, B, C, D)
+    await site.services.reload("n1", migrating, B, C, D)
     await trio.sleep(20)
     assert site.steps() == ["-c", "-a"]
 
     site.stub("a").broken = ""
-    await site.services.reload("n1", A, B, C, D)
+    await site.services.reload("n1", migrating, B, C, D)
     await trio.sleep(1)
     assert site.steps() == ["-c", "-a", "+a", "+c"]
 

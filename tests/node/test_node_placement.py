@@ -274,6 +274,8 @@ async def test_a_failing_service_that_is_stopped_blocks_no_leader(
 ) -> None:
     stub = services.guards["n2"].services[0]
     stub.config, stub.broken = evolve(stub.config, on_failure="retry"), "it never starts"
+    later = services.guards["n2"].services[1]
+    later.config = evolve(later.config, requires=("a",))
     await services.cluster.ask("n1", "transfer_leader", to="n2")
     await trio.sleep(3)
     await services.cluster.ask("n2", "service_stop", name="a")

@@ -210,19 +210,6 @@ async def test_a_service_that_fails_is_restarted(services: ServiceCluster) -> No
     assert f"a failed: {shown.error}" in details
 
 
-async def test_a_service_that_is_not_ready_holds_up_those_behind_it(
-    nodes: Cluster, nursery: trio.Nursery
-) -> None:
-    services = ServiceCluster(nodes, nursery)
-    await nodes.start("n1")
-    services.guards["n1"].services[0].broken = "it cannot"
-    await nodes.ask("n1", "init")
-    await trio.sleep(5)
-    assert services.lives.running() == []
-    services.guards["n1"].services[0].broken = ""
-    await nodes.until(lambda: len(services.lives.running()) == 2)
-
-
 async def test_without_its_guard_a_leader_waits_for_the_next(services: ServiceCluster) -> None:
     guard = services.guards["n1"]
     guard.vanish()

@@ -41,7 +41,7 @@ async def fail_service(node, on_failure, name="app"):
     if on_failure == "yield":
         await node.records.service_failed()
     else:
-        await node.records.give_up(name, has_run=True)
+        await node.records.give_up(name)
 
 
 async def has_moved(node):

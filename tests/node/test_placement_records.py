@@ -405,29 +405,16 @@ async def test_a_yielding_service_makes_the_leader_suspect_and_counts_until_all_
 async def test_giving_up_on_a_service_is_one_strike_however_often_it_fails_on():
     node = await leading()
     node.report("a", settings="digest")
-    assert await node.records.give_up("db", has_run=True)
+    await node.records.give_up("db")
     await trio.sleep(10)
     changed = node.health.changed
-    assert await node.records.give_up("db", has_run=True)
+    await node.records.give_up("db")
     assert changed.is_set()
     assert node.placement.strikes == {"a": PLAIN}
-    assert node.placement.attempts == {"db": Attempts({"a": "digest"}, has_run=True)}
+    assert node.placement.attempts == {"db": Attempts({"a": "digest"})}
     assert node.records.to_move == {"db"}
     await node.records.update()
     assert node.records.to_move == set()
-
-
-@pytest.mark.parametrize("has_run_elsewhere", [False, True])
-async def test_later_services_go_on_only_without_a_service_that_has_run(has_run_elsewhere):
-    node = await leading()
-    node.gave_up("b", "db", has_run=has_run_elsewhere)
-    assert await node.records.give_up("db", has_run=False) == has_run_elsewhere
-
-
-async def test_later_services_wait_while_the_failure_is_not_recorded():
-    node = await leading()
-    node.replica.commit_seconds = math.inf
-    assert not await node.records.give_up("db", has_run=True)
 
 
 @pytest.mark.parametrize(

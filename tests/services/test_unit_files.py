@@ -141,6 +141,17 @@ async def test_another_list_of_files_needs_no_restart(systemd: Systemd, file: Pa
     assert not unit.adopt(evolve(unit.config, unit="b.service"))
 
 
+@pytest.mark.parametrize(("kind", "is_needed"), [("oneshot", True), ("notify", False), ("", False)])
+async def test_a_unit_counts_as_a_oneshot_until_systemd_has_shown_its_type(
+    systemd, tmp_path, kind, is_needed
+):
+    units = systemd_units.Units(tmp_path, lambda: {"a.service"}, lambda: {"a.service"})
+    assert units.may_be_oneshot("a.service")
+    systemd.shown["Type"] = kind
+    await units.update()
+    assert units.may_be_oneshot("a.service") == is_needed
+
+
 async def test_a_changed_unit_file_is_named_until_systemd_has_read_it(systemd, tmp_path):
     units = systemd_units.Units(tmp_path, lambda: {"a.service"}, lambda: {"a.service"})
     systemd.shown["NeedDaemonReload"] = "yes"

@@ -39,7 +39,7 @@ from nefia.config.service_files import MAX_SCRIPT_BYTES, files_of, named_paths
 
 KEY_LEVELS = dict.fromkeys(("accept_unfenced", *DATA_KEYS, *GRANT_KEYS), SAFE_DEFAULTS_LEVEL)
 KEY_LEVELS |= dict.fromkeys(("before_start", "before_start_timeout", "umask"), SAFE_DEFAULTS_LEVEL)
-KEY_LEVELS |= dict.fromkeys(("reload",), TRIALS_LEVEL)
+KEY_LEVELS |= dict.fromkeys(("reload", "requires"), TRIALS_LEVEL)
 """The feature level from which a member can load a service with each of these keys."""
 
 

@@ -34,6 +34,7 @@ from nefia.config.schema.keys import (
 MAX_ARGUMENTS = 100
 MAX_VARIABLES = 100
 MAX_FILES = 100
+MAX_REQUIRED = 100
 SHORTEST = "10ms"
 LONGEST = "10m"
 MAX_CHECK_FAILURES = 100
@@ -150,12 +151,29 @@ class ServiceBase:
         "How long a planned stop may take before the remaining processes are killed. For a "
         "[worker](../guides/services.md#workers), the default is 10m.",
     )
-    on_failure: str = setting(
-        one_of(AUTO, RETRY, YIELD),
-        AUTO,
-        "What happens when the service fails. `retry` restarts it on this node, with backoff. "
-        "`yield` makes the leader switch over to another node. `auto` switches over after three "
-        "failures in a row, to each node once for each configuration, and then acts like `retry`.",
+    on_failure: str | None = field(
+        default=None,  # The default depends on the other services (`services.reports`).
+        metadata=described(
+            one_of(AUTO, RETRY, YIELD),
+            AUTO,
+            "What happens when the service fails. `retry` restarts it on this node, with backoff. "
+            "`yield` makes the leader switch over to another node. `auto` switches over after "
+            "three failures in a row, to each node once for each configuration, and then acts like "
+            "`retry`. For a [worker](../guides/services.md#workers) beside a service that is no "
+            "worker, the default is `retry`.",
+        ),
+    )
+    requires: tuple[str, ...] | None = field(
+        default=None,
+        eq=False,  # A change of this key is no reason to restart the service.
+        metadata=described(
+            Texts(name_of("a service"), MAX_REQUIRED),
+            "",
+            "The earlier services that it [waits for](../guides/services.md#start-and-failure) "
+            "while they cannot start. `[]` means none. Without the key, these are each hook, "
+            "address, tunnel, oneshot unit and command with `before_start`, and each service with "
+            "which it shares files or data.",
+        ),
     )
     env: tuple[tuple[str, str], ...] = field(
         default=(),

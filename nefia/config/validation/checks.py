@@ -32,6 +32,7 @@ from nefia.config.validation.services import (
     check_environments,
     check_names,
     check_no_accounts,
+    check_requires,
     check_role,
     check_validators,
 )
@@ -94,6 +95,7 @@ CHECKS: tuple[Check, ...] = (
     check_timeouts,
     check_stop_budget,
     check_names,
+    check_requires,
     check_peers,
     check_tls,
     check_public_addresses,

@@ -36,6 +36,27 @@ def check_names(config: Config) -> Iterator[Finding]:
         )
 
 
+def check_requires(config: Config) -> Iterator[Finding]:
+    """A service may require only those that start before it, so none can wait in a circle."""
+    in_order = sorted(config.services, key=lambda each: not each.is_vital)
+    names = [each.name for each in in_order]
+    for number, service in enumerate(config.services):
+        key = f"services[{number}].requires"
+        earlier = names[: names.index(service.name)]
+        for name in service.requires or ():
+            if name in earlier:
+                continue
+            if name not in names:
+                remedy = f"write one of {', '.join(earlier)}" if earlier else "take it out"
+                yield Finding((key,), f'"{name}" is not the name of a service; {remedy}')
+            elif name == service.name:
+                yield Finding((key,), f'"{name}" is this service itself; take it out')
+            elif not in_order[names.index(name)].is_vital:
+                yield Finding((key,), f'"{name}" starts last, wherever it is listed; take it out')
+            else:
+                yield Finding((key,), f'"{name}" starts later; list it before {service.name}')
+
+
 def check_commands(config: Config) -> Iterator[Finding]:
     for number, service in services_of_kind(config, CommandConfig):
         if not service.run:

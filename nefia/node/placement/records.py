@@ -365,26 +365,20 @@ class PlacementRecords:
         self.has_yielded = True
         self.health.notify()
 
-    async def give_up(self, service: str, *, has_run: bool) -> bool:
+    async def give_up(self, service: str) -> None:
         """Record that a service with `on_failure: auto` keeps failing on this leader.
 
         This node is then suspect until `_record_recoveries` clears it. So the services move to a
         node that has not given up on the service. Once all nodes have given up, they stay.
-
-        `has_run` says whether the service has been ready in this tenure. Returns True if the later
-        services may start without it. They may if it has run on any node that gave up: they were
-        running there too, and a move must not leave fewer services running than before.
         """
         health = self.health
         attempts = health.placement.attempts.get(service, Attempts())
-        more = attempts.with_node(health.node_id, health.own.settings, has_run=has_run)
+        more = attempts.with_node(health.node_id, health.own.settings)
         if more != attempts:
             await self.note_strike(health.node_id, is_suspect=False)
             await self.write(more.stored_for(service))
         self.to_move.add(service)
         health.notify()
-        is_recorded = service in health.failed_services(health.node_id)
-        return more.has_run and is_recorded
 
     async def _record_recoveries(self) -> None:
         """Forget who has given up on a service, once that says nothing about the present."""

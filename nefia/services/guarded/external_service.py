@@ -411,6 +411,9 @@ class UnitService(ExternalService[SystemdConfig]):
     async def _monitor(self) -> None:
         self.has_failed(await self._guard.units.end_of(self.config.unit))
 
+    def runs_once(self) -> bool:
+        return self._guard.units.may_be_oneshot(self.config.unit)
+
     async def _is_up_to_date(self) -> bool:
         return not self._is_outdated and await self.has_its_files()
 

@@ -112,12 +112,10 @@ class Attempts:
     """The digest of each node's configuration at the time. After a change it is tried again."""
     is_over: bool = False
     """Set only by leaders of 0.2.0: the service has since run elsewhere for an hour."""
-    has_run: bool = False
-    """It had run on one of these nodes, so the later services were running there without it."""
 
-    def with_node(self, node_id: str, digest: str, *, has_run: bool) -> Attempts:
+    def with_node(self, node_id: str, digest: str) -> Attempts:
         earlier = Attempts() if self.is_over else self
-        return Attempts(earlier.nodes | {node_id: digest}, has_run=has_run or earlier.has_run)
+        return Attempts(earlier.nodes | {node_id: digest})
 
     def without(self, node_ids: Container[str]) -> Attempts:
         return evolve(self, nodes={n: it for n, it in self.nodes.items() if n not in node_ids})
