@@ -11,7 +11,7 @@ import threading
 from typing import Any, TypeVar
 
 from nefia.admin.actions import kv as actions
-from nefia.admin.attempts import StoreAttempts
+from nefia.admin.attempts import SlotAttempts
 from nefia.admin.client import encode_request
 from nefia.admin.kv_client import KvClient
 from nefia.admin.parameters import json_bytes
@@ -54,7 +54,7 @@ class Store:
     def _ask(
         self, request: Request[R], request_id: str | None, consistency: Consistency | None
     ) -> R:
-        with self._lock, StoreAttempts(request, request_id) as attempts:
+        with self._lock, SlotAttempts(request, request_id) as attempts:
             fields = attempts.request_in_slot.params()
             if attempts.request_id:
                 fields["request_id"] = attempts.request_id

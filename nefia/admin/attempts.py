@@ -1,7 +1,7 @@
 """Decides which errors a client waits out, and what it may claim once it gives up.
 
-A write to the store also borrows a *slot* of its process, so that the state need not keep its
-request id for an hour (`state.slots`).
+A push or a write to the store also borrows a *slot* of its process, so that the state need not keep
+its request id for an hour (`state.slots`).
 """
 
 from __future__ import annotations
@@ -16,10 +16,12 @@ from msgspec.structs import replace
 from nefia.admin.client import new_request_id
 from nefia.api.action import Request
 from nefia.api.kv import KvDelete, KvPut
+from nefia.api.queue import QueuePush, QueuePushMany
 from nefia.base.errors import (
     Conflict,
     DiskFailed,
     Internal,
+    InvalidArgument,
     LeaseLost,
     NefiaError,
     NoDaemon,
@@ -42,6 +44,12 @@ TRANSIENT = (*BETWEEN_LEADERS, OutcomeUnknown, NoDaemon, DiskFailed)
 DECISIVE = (Conflict, LeaseLost, NotFound, Internal)
 """The errors that are raised as they are, whatever an earlier attempt has done. The state looks up
 the request id before it refuses, and a bug must not pass for a failover."""
+_PUSHES = (QueuePush, QueuePushMany)
+
+
+def is_temporary(error: NefiaError) -> bool:
+    """Tell whether the state lacks room that it will get by itself."""
+    return error.details.get("is_temporary") is True
 
 
 def pauses(longest: float) -> Iterator[float]:
@@ -73,6 +81,16 @@ class Attempts(Generic[R]):
         self._decisive = decisive
         self._may_have_happened = False
 
+    def waits_out(self, error: NefiaError) -> bool:
+        """A producer that outruns its workers is slowed down, instead of being refused."""
+        if isinstance(self.request, _PUSHES) and is_temporary(error):
+            return True
+        return isinstance(error, self._transient)
+
+    def has_dropped_slot(self, error: NefiaError) -> bool:
+        """Return True if the next attempt must follow at once, with the plain `request`."""
+        return False
+
     def raise_if_final(self, error: NefiaError, *, is_last: bool) -> None:
         """Take note of a failed attempt, and return only if another one should follow."""
         if isinstance(error, self._decisive):
@@ -80,7 +98,7 @@ class Attempts(Generic[R]):
         reads_only = self.request is not None and self.request.reads_only
         if error.changed is not False and not reads_only:  # True or "unknown"
             self._may_have_happened = True
-        if isinstance(error, self._transient) and not is_last:
+        if self.waits_out(error) and not is_last:
             return
         if self._may_have_happened and error.changed is not True:
             raise self._unknown_outcome(error) from error
@@ -146,28 +164,43 @@ SLOTS = IdleSlots()
 os.register_at_fork(after_in_child=SLOTS.retire_all)
 
 
-class StoreAttempts(Attempts[R]):
-    """The attempts at one call to the store, as a context manager.
+class SlotAttempts(Attempts[R]):
+    """The attempts at one push, or at one call to the store, as a context manager.
 
     A write gets a request id and a slot, unless its caller has chosen an id. The slot's next write
     makes the state forget that id. So the slot is retired if any attempt's outcome was unknown:
     that attempt may still arrive, or the caller may repeat the write under its id.
+
+    `new_id` is the request id in case the caller has chosen none. By default it is random.
     """
 
     def __init__(
-        self, request: Request[R], request_id: str | None, slots: IdleSlots = SLOTS
+        self,
+        request: Request[R],
+        request_id: str | None,
+        slots: IdleSlots = SLOTS,
+        new_id: str = "",
     ) -> None:
         self._slots = slots
         self._slot: WriterSlot | None = None
         self.request_in_slot = request
         """The request for a daemon that knows slots."""
-        if isinstance(request, KvPut | KvDelete) and not request_id:
-            request_id = slots.new_name()
+        if isinstance(request, (KvPut, KvDelete, *_PUSHES)) and not request_id:
+            request_id = new_id or slots.new_name()
             self._slot = slot = slots.borrow()
             if slot.counter:
                 in_slot: Any = replace(request, slot=slot.name, slot_counter=slot.counter)
                 self.request_in_slot = in_slot
         super().__init__(request, request_id)
+
+    def has_dropped_slot(self, error: NefiaError) -> bool:
+        """A daemon or a leader of 0.10.0 takes the slot of a push for an unknown parameter."""
+        if self.request is None or self.request_in_slot is self.request:
+            return False
+        if self.request.action != QueuePush.action or not isinstance(error, InvalidArgument):
+            return False
+        self.request_in_slot = self.request
+        return True
 
     def __enter__(self) -> Self:
         return self

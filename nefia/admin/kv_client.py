@@ -31,7 +31,7 @@ _path = lru_cache(maxsize=8)(Path)
 class Ask(Protocol):
     """Returns the result of a request, which it repeats through failovers.
 
-    A write without a `request_id` gets one (`attempts.StoreAttempts`).
+    A write without a `request_id` gets one (`attempts.SlotAttempts`).
     """
 
     def __call__(

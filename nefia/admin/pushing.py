@@ -3,6 +3,9 @@
 A batch is one request and one commit. Its request id derives from that of the call, and the same
 tasks always give the same batches. So a call that has failed halfway can be repeated under its id:
 the batches that were pushed get their first answers again.
+
+So each batch needs a slot of its own (`attempts`), which the next call may use only once this call
+has succeeded. The state then remembers as many batches as the largest call had, whatever the rate.
 """
 
 from __future__ import annotations

@@ -14,13 +14,12 @@ from msgspec.structs import replace
 
 from nefia.admin.task_text import result_text, shortened_error
 from nefia.admin.typed_client import duration_of
-from nefia.api.queue import Report, Task
+from nefia.api.queue import DROPPED, Report, Task
 from nefia.api.values import Json
 from nefia.base.errors import InvalidArgument, NefiaError
 
 SHORTEN_AFTER_SECONDS = 0.5
 """Allows a few retries before a short form is stored, in case the leader was only busy."""
-DROPPED = "the result was dropped, since the state was full"
 ERROR_DROPPED = "the error was dropped, since the state was full"
 
 _log = logging.getLogger("nefia.worker")

@@ -7,10 +7,18 @@ import math
 import os
 import time
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Literal, TypeVar
 
-from nefia.admin.attempts import RETRY_SECONDS, TRANSIENT, Attempts, StoreAttempts, pauses
+from nefia.admin.attempts import (
+    RETRY_SECONDS,
+    TRANSIENT,
+    Attempts,
+    SlotAttempts,
+    is_temporary,
+    pauses,
+)
 from nefia.admin.client import (
     DEFAULT_TIMEOUT_SECONDS,
     AdminClient,
@@ -43,6 +51,8 @@ MAX_POLL_SECONDS = 1.0
 socket. Its pause doubles up to this."""
 QUIET_SECONDS = 1.0
 """A call that has waited for this long says so. Most failovers are over sooner."""
+ROOM_SECONDS = 60.0
+"""How much longer than its timeout `push_many` waits for room: a result stays for this long."""
 
 R = TypeVar("R")
 
@@ -104,7 +114,8 @@ class Client:
     ) -> Task:
         """Add a task. If the queue has a task with this `key` already, return that one.
 
-        Raises Conflict if that task has another payload or host.
+        Raises Conflict if that task has another payload or host. If the state is full but workers
+        are making room, it waits for up to `timeout` before it raises Overloaded.
         """
         push = api.QueuePush(
             payload=Json.of(payload),
@@ -115,7 +126,8 @@ class Client:
             key="" if key is None else key,
             max_attempts=api.DEFAULT_MAX_ATTEMPTS if max_attempts is None else max_attempts,
         )
-        return self._change(push, request_id).task
+        with SlotAttempts(push, request_id) as attempts:
+            return self._in_slot(attempts).task
 
     def push_many(
         self,
@@ -133,6 +145,7 @@ class Client:
 
         The tasks are committed in batches, so an error may come after some were pushed. Its
         `details["pushed"]` are their ids. Repeat the call with `details["request_id"]` to go on.
+        A batch waits for room as `push` does, but for a minute longer.
         """
         options = api.TaskParams(
             payload=Json.of(None),
@@ -143,7 +156,13 @@ class Client:
             max_attempts=api.DEFAULT_MAX_ATTEMPTS if max_attempts is None else max_attempts,
         )
         tasks = tasks_of(payloads, keys, options)
-        return push_all(self._change, tasks, request_id or new_request_id())
+        with ExitStack() as slots:
+
+            def send(batch: api.QueuePushMany, batch_id: str) -> api.PushedMany:
+                attempts = SlotAttempts(batch, request_id and batch_id, new_id=batch_id)
+                return self._in_slot(slots.enter_context(attempts), ROOM_SECONDS)
+
+            return push_all(send, tasks, request_id or new_request_id())
 
     def claim(
         self,
@@ -224,8 +243,9 @@ class Client:
     def wait(self, task: Task | str, *, timeout: float | None = None) -> Task:
         """Return a task, given as such or by its id, once it is done, dead or cancelled.
 
-        It waits through outages of any length. Raises NotFound, and OutcomeUnknown if the task has
-        not finished within `timeout` seconds. The task then stays in the queue.
+        It waits through outages of any length. Raises NotFound, with `details["is_gone"]` if the
+        task's outcome is no longer kept. Raises OutcomeUnknown if the task has not finished within
+        `timeout` seconds. The task then stays in the queue.
         """
         if not isinstance(task, str):
             _require_task(task)
@@ -305,12 +325,17 @@ class Client:
     def _change(self, request: Request[R], request_id: str | None, wait: float = 0) -> R:
         return self._retried(request, request_id or new_request_id(), wait)
 
+    def _in_slot(self, attempts: SlotAttempts[R], room_seconds: float = 0) -> R:
+        path = os.fspath(self.socket)
+        request = attempts.request_in_slot
+        return _repeated(path, request, attempts, self.timeout, room_seconds=room_seconds)
+
     def _ask_store(
         self, request: Request[R], request_id: str | None, consistency: Consistency | None
     ) -> R:
         own = None if self._is_socket_given else socket_of_service(os.environ)
         path = os.fspath(own or self.socket)
-        with StoreAttempts(request, request_id) as attempts:
+        with SlotAttempts(request, request_id) as attempts:
             return _repeated(path, attempts.request_in_slot, attempts, self.timeout, consistency)
 
     def _retried(self, request: Request[R], request_id: str | None = None, wait: float = 0) -> R:
@@ -349,17 +374,27 @@ def _repeated(
     attempts: Attempts[R],
     seconds: float,
     consistency: Consistency | None = None,
+    room_seconds: float = 0,
 ) -> R:
-    """Make attempts for up to `seconds`. Each is given the time that is left."""
+    """Make attempts for up to `seconds`. Each is given the time that is left.
+
+    Up to `room_seconds` of a wait for room in the state do not count.
+    """
     began = time.monotonic()
     deadline = began + seconds
+    timeout = seconds
     pause = pauses(RETRY_SECONDS)
     while True:
         try:
             result = _ask(path, request, seconds, attempts.request_id, consistency)
         except NefiaError as error:
+            if attempts.has_dropped_slot(error):
+                request = attempts.request or request
+                continue
+            if is_temporary(error):
+                deadline = min(time.monotonic(), began + room_seconds) + timeout
             seconds = deadline - time.monotonic() - RETRY_SECONDS
-            if not isinstance(error, TRANSIENT):
+            if not attempts.waits_out(error):
                 _awaited.discard(path)
             attempts.raise_if_final(error, is_last=seconds < RETRY_SECONDS)
             if time.monotonic() - began >= QUIET_SECONDS and path not in _awaited:
@@ -373,7 +408,8 @@ def _repeated(
 
 def _why_waiting(error: NefiaError, seconds: float) -> str:
     if not isinstance(error, NoDaemon):
-        return f"nefia waits up to {seconds:.0f} s more for its cluster: {error.message}."
+        cause = error.message.removesuffix(".")
+        return f"nefia waits up to {seconds:.0f} s more for its cluster: {cause}."
     said = f"nefia waits up to {seconds:.0f} s more for its daemon: {error.message}."
     if OWN_SOCKET in os.environ:
         return said

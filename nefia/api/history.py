@@ -343,6 +343,8 @@ class StateFull(Happening, tag="state_full"):
     """The largest queue. Empty unless the tasks are the largest part."""
     task_state: Public[str] = ""
     """The state of most tasks in that queue."""
+    is_half: bool = False
+    """True if `ratio` is that of the finished tasks and keys that must stay, to their half."""
 
     def __str__(self) -> str:
         return str(StateNearlyFull(*astuple(self)))

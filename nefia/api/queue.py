@@ -25,12 +25,14 @@ from nefia.api.values import (
 )
 from nefia.base.errors import InvalidArgument
 
-# Log entries depend on the first three, so only a new feature level could change them.
+# Log entries depend on the first four, so only a new feature level could change them.
 DEFAULT_QUEUE = "default"
 RETRY_OF = "/retry-of-"
 """Follows the key of a period in the key of a copy that `queue retry --failed` has pushed."""
 OWN_QUEUE_PREFIX = "_"
 """Marks nefia's internal queues. A request sees such a queue only if it names it."""
+DROPPED = "the result was dropped, since the state was full"
+"""Stands for a result for which a state below feature level 12 had no room."""
 DEFAULT_MAX_ATTEMPTS = 3
 OUTBOX_QUEUE = f"{OWN_QUEUE_PREFIX}reactor"
 """Holds the Reactor's alerts and commands."""
@@ -57,6 +59,13 @@ Delivery: TypeAlias = Annotated[
         max_length=MAX_DELIVERY_BYTES,
         description="For use between nodes (feature level 4): it tells a claim from its retries.",
     ),
+]
+PushSlot: TypeAlias = Annotated[
+    str,
+    Meta(description="The producer's slot, as for `kv_put`. Below feature level 12 it is ignored."),
+]
+PushCounter: TypeAlias = Annotated[
+    Integer, Meta(description="The number of this push within `slot`, as for `kv_put`.")
 ]
 OnlyQueue: TypeAlias = Annotated[str, Meta(description="Only the tasks in this queue.")]
 OnlyHost: TypeAlias = Annotated[str, Meta(description="Only the tasks for this host.")]
@@ -104,7 +113,7 @@ class Task:
     result: Any
     """The result that the worker gave to `queue_ack`."""
     error: str
-    """The reason why the last attempt failed."""
+    """The reason why the last attempt failed. For a done task, why its `result` is missing."""
     created_at: str
     updated_at: str
     finished_at: str | None
@@ -297,6 +306,12 @@ class QueuePush(TaskParams, Change[Pushed]):
     action = "queue_push"
     period: PeriodParams | None = None
     """The period of a schedule for which this task is the run."""
+    slot: PushSlot = ""
+    slot_counter: PushCounter = 0
+
+    def check(self) -> Self:
+        _check_slot(self)
+        return super().check()
 
 
 class QueuePushMany(Change[PushedMany]):
@@ -307,11 +322,23 @@ class QueuePushMany(Change[PushedMany]):
     """The tasks, in order."""
     period: PeriodParams | None = None
     """The period of a schedule for which these tasks are the runs."""
+    slot: PushSlot = ""
+    slot_counter: PushCounter = 0
 
     def check(self) -> Self:
+        _check_slot(self)
         for task in self.tasks:
             task.check()
         return self
+
+
+def _check_slot(push: QueuePush | QueuePushMany) -> None:
+    if not (push.slot or push.slot_counter):
+        return
+    if not (push.slot and push.slot_counter and push.request_id) or push.period:
+        raise InvalidArgument(
+            '"slot" and "slot_counter" need each other and a "request_id", and exclude "period"'
+        )
 
 
 class Claim(Change[R]):
@@ -487,7 +514,7 @@ class QueueRemove(Change[Done]):
 
 class QueueRemoveAll(Sweep):
     """Delete all tasks in a state, 1000 in each request (feature level 6). Their keys are free at
-    once."""
+    once. Without `host`, `done` also frees and counts the keys of evicted tasks."""
 
     action = "queue_remove_all"
     state: Literal["pending", "done", "dead", "cancelled"]
@@ -495,7 +522,7 @@ class QueueRemoveAll(Sweep):
 
 
 class QueueGet(Read[OneTask]):
-    """Return one task."""
+    """Return one task. If it has been removed, the error `not_found` has `is_gone`."""
 
     action = "queue_get"
     id: TaskId

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 import trio
 
-from nefia.admin.attempts import RETRY_SECONDS, StoreAttempts, pauses
+from nefia.admin.attempts import RETRY_SECONDS, SlotAttempts, pauses
 from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS
 from nefia.admin.kv_client import require_text, term_of_write
 from nefia.api import kv as api
@@ -114,7 +114,7 @@ class EmbeddedKv:
         """Repeat a request through a failover, as `nefia.Client` does."""
         deadline = trio.current_time() + DEFAULT_TIMEOUT_SECONDS
         pause = pauses(RETRY_SECONDS)
-        with StoreAttempts(request, request_id) as attempts:
+        with SlotAttempts(request, request_id) as attempts:
             params = attempts.request_in_slot.params() | options
             if attempts.request_id:
                 params["request_id"] = attempts.request_id

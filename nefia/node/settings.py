@@ -81,6 +81,8 @@ class SnapshotSettings:
     interval: float = 120.0
     trailing_logs: int = 10240
     max_log_bytes: int = MAX_LOG_BYTES
+    max_work: int = 400_000
+    """Changes of tasks. A task is changed three times, and so many take a few seconds to replay."""
 
     @classmethod
     def of(cls, raft: RaftConfig) -> SnapshotSettings:
@@ -147,11 +149,15 @@ class Settings:
             priority=config.priority,
             state_limit=config.state_limit,
             memory=usable_bytes,
-            retention=SetRetention(
-                task_retention_ms=round(config.task_retention * 1000),
-                session_gc_ms=config.session_gc_interval_minutes * 60_000,
-            ),
+            retention=_retention_of(config),
         )
+
+
+def _retention_of(config: Config) -> SetRetention:
+    session_gc_ms = config.session_gc_interval_minutes * 60_000
+    if config.task_retention is None:
+        return SetRetention(DEFAULT_RETENTION.task_retention_ms, session_gc_ms, is_upper_bound=True)
+    return SetRetention(round(config.task_retention * 1000), session_gc_ms)
 
 
 def _digest_key(path: Path) -> bytes:

@@ -24,6 +24,7 @@ from nefia.state.records import (
     Request,
     Session,
     Slot,
+    SpentKey,
     Task,
     TunnelPeer,
 )
@@ -70,6 +71,8 @@ class Consistency:
                 self.check_period(record)
             case DeadTaskFate():
                 self.check_fate(record)
+            case SpentKey():
+                self.check_spent_key(record)
             case Session():
                 self.check((record,), ())
             case KeyValue():
@@ -94,6 +97,10 @@ class Consistency:
         if fate.number not in self._dead:
             raise InvalidArgument(f"The fate of task {fate.number} is out of place.")
         self._dead.remove(fate.number)
+
+    def check_spent_key(self, key: SpentKey) -> None:
+        if key.number > self._last_task:
+            raise InvalidArgument(f"The key of task {key.number} is from the future.")
 
     def check_key_value(self, pair: KeyValue) -> None:
         if pair.version > self._last_token:

@@ -12,7 +12,8 @@ A request is remembered for an hour, or until its writer's next one if it has a 
 
 An outcome shares its payloads with the tasks, so it keeps them in memory after the tasks are
 removed. They count against the state limit until the last such outcome expires. Under a state
-limit, the outcome of a push keeps no payloads, because a retry supplies the same ones.
+limit, the outcome of a push keeps no payloads, because a retry supplies the same ones. From feature
+level 12 on it keeps only numbers (`PushedOutcome`).
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from msgspec.structs import astuple, replace
 from nefia.migrations import entries_format3
 from nefia.state import footprint
 from nefia.state.commands import (
+    PLAIN_PUSHES,
     ChangeWithHistory,
     ClaimTasks,
     ClaimTasksV4,
@@ -152,7 +154,8 @@ class RequestCache:
                 else:
                     assert number is not None
                     self.table.put(number, replace(first, delivery=SEVERAL), first)
-            if type(command) is PushTasks:
+            if type(command) in PLAIN_PUSHES:
+                assert isinstance(command, PushTasks)
                 return _with_payloads(first.outcome, command)
             return first.outcome
         return Refusal(
@@ -178,6 +181,12 @@ class RequestCache:
         self.table.put(number, request, None)
         self._count(request)
         self._numbers[request_id] = number
+
+    def asked_ms(self, request_id: str) -> int:
+        """Return when the newest remembered request with this id was applied."""
+        number = self._numbers.get(request_id)
+        found = (None if number is None else self.table[number], self.slots.request(request_id))
+        return max(each.expires_ms for each in found if each) - REQUEST_MEMORY_MS
 
     def holds_payload(self, number: int) -> bool:
         """Return whether a remembered outcome holds the payload of this task."""

@@ -14,6 +14,7 @@ from collections.abc import Iterable
 from nefia.api.hub.plain_settings import plain_settings
 from nefia.state.commands import NewTask, OpenSession, PutValue
 from nefia.state.records import (
+    DONE,
     AnswerOutcome,
     ApplicationOutcome,
     Grant,
@@ -25,6 +26,7 @@ from nefia.state.records import (
     Outcome,
     PeerProfile,
     Person,
+    PushedOutcome,
     Refusal,
     Session,
     SessionOutcome,
@@ -47,6 +49,12 @@ BUCKET_BYTES = 6 * 1024
 """The index of one queue, one host, or one pair of both (`queue.index.Bucket`)."""
 PERIOD_BYTES = 1536
 """A `Period`, with the longest name of a schedule."""
+TABLE_BLOCK_BYTES = 4 * 1024
+"""From feature level 12 on, each block of 256 task numbers that has a task counts this much. Where
+all successful tasks were evicted, one failed task can keep a whole block."""
+SPENT_KEY_BYTES = 512
+SPENT_QUEUE_BYTES = 1024
+"""The name of a queue that has spent keys."""
 SESSION_BYTES = 3 * 1024
 LABEL_BYTES = 256
 KEY_VALUE_BYTES = 512
@@ -62,7 +70,7 @@ REQUEST_BYTES = 768
 SLOT_BYTES = 768
 """A writer's slot, without its last request."""
 LEASE_BYTES = 256
-"""Each task of the claim that a slot remembers."""
+"""Each task of the claim that a slot remembers, and each of `PushedOutcome.existing`."""
 ANSWERED_TASK_BYTES = 512
 """Each task in the remembered outcome of a request."""
 
@@ -107,6 +115,14 @@ def _of_options(task: Task | NewTask) -> int:
 def of_tasks(count: int, unfinished: int, content_bytes: int, buckets: int) -> int:
     fixed_bytes = count * TASK_BYTES + unfinished * UNFINISHED_BYTES + buckets * BUCKET_BYTES
     return fixed_bytes + weighted(content_bytes)
+
+
+def of_finished(task: Task) -> int:
+    """Return what one finished task counts, without what it shares with others."""
+    content_bytes = len(task.payload) + len(task.result)
+    if task.key or task.priority or task.error:
+        content_bytes = of_content((task,))
+    return (DONE_BYTES if task.state is DONE else TASK_BYTES) + content_bytes * 3 // 2
 
 
 def of_session(session: Session | OpenSession) -> int:
@@ -163,6 +179,8 @@ def of_outcome(outcome: Outcome) -> int:
             text_bytes += of_text(f"{task.queue}{task.host}{task.key}{task.worker}")
             text_bytes += len(task.result) + (of_text(task.error) if task.error else 0)
         return REQUEST_BYTES + ANSWERED_TASK_BYTES * len(outcome.tasks) + weighted(text_bytes)
+    if type(outcome) is PushedOutcome:
+        return REQUEST_BYTES + LEASE_BYTES * len(outcome.existing)
     if type(outcome) is KvOutcome:  # It is frequent too, and `match` is slow.
         return REQUEST_BYTES
     match outcome:

@@ -108,6 +108,14 @@ MAX_REQUESTS = 1_000_000
 MAX_REQUESTS_BYTES = 2 * 1024**3
 """The sum of `Request.size_bytes`: a million outcomes with a task of a kilobyte each."""
 REQUEST_MEMORY_MS = HOUR_MS
+RESULT_MEMORY_MS = 60 * SECOND_MS
+"""How long a successful task stays at least, so that its producer can read the result."""
+OUTCOME_MEMORY_MS = 10 * SECOND_MS
+"""The same for a task whose result is `null`. A producer that waits for it asks every second."""
+MIN_LEASES = 64
+"""So many tasks may be leased at once under any limit. One worker claims as many ahead."""
+MAX_FINISHED_TASKS = 1_000_000
+"""From feature level 12 on, the finished tasks' half of `MAX_TASKS_BYTES`, as a number."""
 MAX_EXPIRIES_PER_APPLY = 1_000
 """The `effort` that one change spends on expiring each kind of record. It is as much as one command
 can add, so overdue records do not pile up."""

@@ -21,7 +21,8 @@ from functools import partial
 from itertools import chain, islice
 from typing import Any
 
-from nefia.base.errors import InvalidArgument, OtherMachine
+from nefia.base.errors import InvalidArgument, NotFound, OtherMachine
+from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.migrations import vpn_restores
 from nefia.migrations.entries_format3 import Format3Change
 from nefia.raft.configuration import RECOVERED, REMOVED, Configuration
@@ -32,13 +33,15 @@ from nefia.state.cluster import data
 from nefia.state.cluster.history import History
 from nefia.state.cluster.service_lease import ServiceLease
 from nefia.state.cluster.statements import StatementTable
-from nefia.state.commands import Change, Command, PushTasks
+from nefia.state.commands import PLAIN_PUSHES, Change, Command, PushTasks
 from nefia.state.consistency import checked
 from nefia.state.deduplication import RequestCache, with_texts, without_texts
 from nefia.state.exchange import apply_reports, still_leased
 from nefia.state.kv import KvStore
 from nefia.state.memory_limit import Budget
+from nefia.state.queue import share
 from nefia.state.queue.index import timer_ms
+from nefia.state.queue.keys import SpentKeys
 from nefia.state.queue.schedules import Job, scheduled_jobs
 from nefia.state.queue.tasks import Queue, interned
 from nefia.state.records import (
@@ -57,6 +60,7 @@ from nefia.state.records import (
     Memory,
     Outcome,
     Period,
+    PushedOutcome,
     QueueRates,
     QueueStats,
     Record,
@@ -65,9 +69,11 @@ from nefia.state.records import (
     Restore,
     Session,
     Slot,
+    SpentKey,
     StateLimit,
     Statement,
     Task,
+    TaskRetention,
     TasksOutcome,
     TaskState,
     TimeOutcome,
@@ -93,13 +99,15 @@ from nefia.state.validation import task_number
 from nefia.state.watch_events import WatchEvent, session_event, task_event
 
 INITIAL_COUNTERS = Counters(0, 0, 0, 0, 0, 0)
+_FINISHED = (TaskState.DONE, TaskState.DEAD, TaskState.CANCELLED)
 
 _OWN_RECORDS: dict[Restore, tuple[type[Record], ...]] = {
-    Restore.REPLACE: (Session, Task, Period, DeadTaskFate, KeyValue),
+    Restore.REPLACE: (Session, Task, SpentKey, Period, DeadTaskFate, KeyValue),
     Restore.KEEP: (
         Counters,
         StateLimit,
         DeadTaskKeeping,
+        TaskRetention,
         Event,
         Memory,
         ApplicationState,
@@ -158,6 +166,8 @@ class Machine:
         self._sessions = Sessions(of[Session])
         self._queue = Queue(of[Task], counters, of[Period])
         self._queue.keeping = next(iter(of[DeadTaskKeeping]), None)
+        self._queue.retention = next(iter(of[TaskRetention]), None)
+        self._queue.spent = SpentKeys(of[SpentKey])
         for fate in of[DeadTaskFate]:
             self._queue.set_fate(fate)
         self.kv = KvStore(of[KeyValue], self._queue)
@@ -278,6 +288,7 @@ class Machine:
         queue = self._queue
         return {
             PushTasks: queue.push,
+            commands.PushInSlot: queue.push,
             commands.PushBeaconEvent: queue.push_beacon_event,
             commands.PushClusterEvent: queue.push,
             commands.PushPeriod: queue.push_period,
@@ -324,6 +335,8 @@ class Machine:
         is_format3 = changes and type(changes[0]) is Format3Change
         perform = self._perform_format3 if is_format3 else self._perform
         try:
+            if self._queue.retention is not None and changes and failing != 0:
+                self.budget.make_room(max(self.time_ms, changes[0].time_ms))
             # `extend` keeps the outcomes before an exception, so their count locates the failed
             # change.
             outcomes.extend(map(perform, changes[:failing]))
@@ -370,7 +383,7 @@ class Machine:
             self._nothing_overdue = self._expire(now)
         command = change.command
         request_id = change.request_id
-        if type(command) is not PushTasks:
+        if type(command) not in PLAIN_PUSHES:
             self._queue.flush()
             self._nothing_overdue = self._nothing_overdue and command.ends_later
             if type(command) is commands.Exchange:
@@ -379,6 +392,9 @@ class Machine:
             refusal = self.budget.refusal(command, False, now)
             return refusal or self._handlers[type(command)](command, now)
         outcome = self._requests.first_outcome(request_id, command, now)
+        if type(outcome) is PushedOutcome:
+            assert isinstance(command, PushTasks)
+            return self._queue.repeat_push(command, outcome, self._requests.asked_ms(request_id))
         adds_id = not self._requests.replaces_one(command)
         outcome = outcome or self.budget.refusal(command, adds_id, now)
         if outcome is None:
@@ -430,6 +446,9 @@ class Machine:
         self._queue.last_token = max(self._queue.last_token, first_of_epoch(term))
         if configuration.features >= DeadTaskKeeping.stored.level:
             self._queue.begin_keeping()
+        if configuration.features >= TRIALS_LEVEL:
+            self._queue.begin_evicting()
+            self.budget.spare_bytes = 0
         self._history.configured(index, term, self.time_ms, configuration)
         if configuration.note.kind == RECOVERED:  # A restore from a backup begins like this too.
             self.tunnels.void_after_recovery()
@@ -442,13 +461,16 @@ class Machine:
 
     def _set_retention(self, command: commands.SetRetention, _: int) -> Outcome:
         self._queue.retention_ms = max(command.task_retention_ms, 1)
+        if self._queue.retention is not None:
+            self._queue.retention = TaskRetention(command.is_upper_bound)
         self._session_gc_ms = max(command.session_gc_ms, 1)
         return TimeOutcome()
 
     @property
     def retention(self) -> commands.SetRetention:
         """The retention settings in force."""
-        return commands.SetRetention(self._queue.retention_ms, self._session_gc_ms)
+        queue = self._queue
+        return commands.SetRetention(queue.retention_ms, self._session_gc_ms, queue.may_evict)
 
     def _record_sightings(self, command: commands.RecordSightings, now: int) -> Outcome:
         outcome = self.tunnels.record_sightings(command, now)
@@ -544,6 +566,7 @@ class Machine:
         new.queue.last_token = max(new.queue.last_token, old.last_token, command.first)
         new.queue.retention_ms = old.retention_ms
         new.queue.keeping = old.keeping
+        new.queue.retention = old.retention
         new.queue.table.observe = old.table.observe
         new.sessions.table.observe = self._sessions.table.observe
         new.kv.entry_term = self.kv.entry_term
@@ -602,6 +625,8 @@ class Machine:
             + self._queue.index.periods.digest()
             + self._queue.dead.fates.digest()
             + hash_sum([self._queue.keeping])
+            + hash_sum([self._queue.retention])
+            + self._queue.spent.table.digest()
             + self.kv.table.digest()
             + self._requests.table.digest()
             + self._requests.slots.table.digest()
@@ -619,11 +644,13 @@ class Machine:
 
         A result at or before `time_ms` means that something is overdue. The times are those of
         sessions and their periodic collection, task leases and delays, the retention of finished
-        tasks, request ids, tunnel peers, grants, the connection log, and an abandoned restore.
+        tasks and their eviction, request ids, tunnel peers, grants, the connection log, and an
+        abandoned restore.
         """
         times = (
             self._sessions.next_expiry_ms(self.time_ms, self._session_gc_ms),
             self._queue.next_expiry_ms,
+            self.budget.next_eviction_ms,
             self._requests.next_expiry_ms,
             self.tunnels.next_expiry_ms(self.time_ms),
             self.tunnels.grants.next_expiry_ms,
@@ -658,7 +685,15 @@ class Machine:
 
     def get_task(self, task_id: str) -> Task:
         """Raises NotFound."""
-        return unless_refused(self._queue.find(task_id))
+        found = self._queue.find(task_id)
+        if isinstance(found, Refusal) and 0 < (task_number(task_id) or 0) <= self._queue.last_task:
+            raise NotFound(
+                f"Task {task_id} has gone, and its outcome is no longer kept.",
+                hint="Ask sooner, or write a task_retention into nefia.yaml, which keeps every "
+                "finished task that long.",
+                is_gone=True,
+            )
+        return unless_refused(found)
 
     def list_tasks(
         self,
@@ -709,6 +744,13 @@ class Machine:
         """See `TaskIndex.largest_queue`."""
         return self._queue.index.largest_queue()
 
+    def largest_finished_queue(self) -> tuple[str, TaskState]:
+        """Return the queue whose finished tasks and keys take the most, and the state of most."""
+        name = share.largest_queue(self._queue)
+        counts = {state: self._queue.index.bucket(name, "").count(state) for state in _FINISHED}
+        counts[TaskState.DONE] += self._queue.spent.count(name)
+        return name, max(counts, key=counts.__getitem__)
+
     def queue_rates(self, queue: str) -> QueueRates:
         """Return the recent throughput of a queue."""
         return self._queue.index.bucket(queue, "").counter.rates(self.time_ms)
@@ -742,7 +784,13 @@ class Machine:
 
     def has_backlog(self, time_ms: int) -> bool:
         """Return True if more tasks may be overdue at `time_ms` than one change can expire."""
-        return self._queue.has_backlog(time_ms)
+        return self._queue.has_backlog(time_ms) or self.budget.has_backlog(time_ms)
+
+    def take_work(self) -> int:
+        """Return how many changes of tasks were applied since the last call."""
+        changes = self._queue.changes
+        self._queue.changes = 0
+        return changes
 
     def ready(self, queue: str, host: str) -> int:
         """Return how many tasks a claim with these filters ("": any) could take."""
@@ -778,8 +826,8 @@ class Machine:
         """Return the whole current state as (kind, record) pairs, in the same order on all nodes.
 
         The call only takes references: to blocks of records, which costs a millisecond for a
-        million tasks, and to each record of the key-value store. The iterator is lazy, and later
-        changes do not affect it.
+        million tasks, and to each spent key and each record of the key-value store. The iterator is
+        lazy, and later changes do not affect it.
         """
         tasks = self._queue.table.snapshot()
         requests = self._requests.table.snapshot()
@@ -791,12 +839,14 @@ class Machine:
         event_numbers = self._history.numbers()
         own: Iterator[Record] = chain(
             filter(None, (self._counters(), self.budget.limit, self._queue.keeping)),
+            filter(None, (self._queue.retention,)),
             self.statements.in_order(),
             map(sessions.__getitem__, session_ids),
             map(periods.__getitem__, sorted(periods)),
             tasks,
             map(fates.__getitem__, sorted(fates)),
             self.kv.table.snapshot(),
+            self._queue.spent.table.snapshot(),
             (without_texts(request, tasks.get) for request in requests),
             self._requests.slots.in_order(),
             map(events.__getitem__, event_numbers),

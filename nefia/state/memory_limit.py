@@ -19,6 +19,14 @@ Long results and errors leave up to `FINISHING_BYTES` for each unfinished task, 
 accepted work can finish even if the output of its first tasks has filled the state. If a push
 itself fills it, and all attempts fail, the last tasks wait until the first request ids expire.
 
+From feature level 12 on, these rules come on top:
+
+* Finished tasks get half of the limit (`queue.share`). They do not count against new work other
+  than pushes, up to the ceiling of the essential request ids. Pushes leave the last sixteenth of
+  the limit to such work. So neither a backlog nor its results stop the store and the sessions.
+* A result or a short error is always admitted. Instead, no task is claimed while the state is above
+  the ceiling of ongoing work, and the number of leases is bounded (`queue.tasks.most_leases`).
+
 The events of beacons are new work, and have two more bounds, so that no sender can stop the queue.
 Their tasks together get half of the limit. A sender gets no more than what is left of that half: if
 the limit is 16 MiB, one noisy sender stops at 4 MiB, a second at 2 MiB, and a third at 1 MiB. So
@@ -30,18 +38,30 @@ Admission is part of applying. It depends only on the state and the command, nev
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import math
+from collections.abc import Iterable, Sequence
 
 from attrs import frozen
 
 from nefia.base.text import format_size
 from nefia.state import commands, footprint, limits
-from nefia.state.commands import Command, NewTask, PushTasks, PutValue
+from nefia.state.commands import PLAIN_PUSHES, Command, NewTask, PushTasks, PutValue
 from nefia.state.deduplication import RequestCache, without_payloads
 from nefia.state.footprint import MAX_CHARACTER_BYTES, MAX_NEW_KEY_BYTES, MAX_NEW_TASK_BYTES
 from nefia.state.kv import KvStore
+from nefia.state.queue import share
 from nefia.state.queue.tasks import Queue
-from nefia.state.records import Outcome, Refusal, Session, StateLimit, TaskState, TimeOutcome
+from nefia.state.records import (
+    NoRoomYet,
+    Outcome,
+    PushedOutcome,
+    Refusal,
+    Session,
+    StateLimit,
+    TasksOutcome,
+    TaskState,
+    TimeOutcome,
+)
 from nefia.state.sessions import Sessions, updated
 from nefia.state.tunnels.peers import Tunnels
 
@@ -49,6 +69,7 @@ WORK_RESERVE_DIVISOR = 4
 ESSENTIAL_RESERVE_DIVISOR = 16
 OWN_EVENTS_RESERVE_DIVISOR = 16
 BEACONS_SHARE_DIVISOR = 2
+LEFT_BY_PUSHES_DIVISOR = 16
 
 _ANSWER_BYTES = footprint.REQUEST_BYTES + footprint.ANSWERED_TASK_BYTES
 """The size of a request id whose outcome has one small task. The last one admitted may be
@@ -68,6 +89,8 @@ _DELETE_KEYS = "put values less often, remove keys with nefia kv delete"
 
 _PUTS = frozenset({PutValue, commands.PutValueInSlot})
 _LONG_TEXTS = frozenset({commands.AckWithLongResult, commands.FailWithLongError})
+_REPORTS = frozenset({commands.AckTask, commands.AckWithLongResult, commands.FailTask})
+"""What a worker can always store, from feature level 12 on."""
 _ONGOING_WORK = frozenset(
     {
         *_LONG_TEXTS,
@@ -85,7 +108,7 @@ _ONGOING_WORK = frozenset(
 )
 _NEW_WORK = frozenset(
     {
-        PushTasks,
+        *PLAIN_PUSHES,
         commands.PushBeaconEvent,
         commands.PushClusterEvent,
         commands.PushPeriod,
@@ -106,7 +129,7 @@ class Usage:
     """None if no limit was ever set."""
     used_bytes: int
     ratio: float
-    """How full the state is. It is 1 at the limit, or at a fixed bound if that is nearer."""
+    """How full the state is. It is 1 at the limit, or at another bound if that is nearer."""
     tasks_bytes: int
     sessions_bytes: int
     request_ids_bytes: int
@@ -141,10 +164,12 @@ class Budget:
     ) -> None:
         self.limit = limit
         self.spare_bytes = 0
-        """If positive, a lower bound of the room below the limit. Pushes, puts and ongoing work
-        spend it without measuring the state. Any other change that may grow the state resets it."""
+        """If positive, a lower bound of the room for pushes. Pushes, puts and ongoing work spend
+        it without measuring the state. Any other change that may grow the state resets it."""
         self.was_full = False
         """True if the last push for which the state was measured was refused."""
+        self._is_share_used_up = False
+        """`share.is_used_up` at the start of the entry. It holds for all of the entry's pushes."""
         self._sessions = sessions
         self._queue = queue
         self._requests = requests
@@ -156,6 +181,16 @@ class Budget:
     @property
     def limit_bytes(self) -> int | None:
         return self.limit.limit_bytes if self.limit else None
+
+    @property
+    def _has_share(self) -> bool:
+        """True from feature level 12 on."""
+        return self._queue.retention is not None
+
+    @property
+    def promised_ratio(self) -> float:
+        """How much of the finished tasks' half is taken by what cannot be evicted."""
+        return self._queue.promised_bytes / share.share_bytes(self._queue) if self._has_share else 0
 
     @property
     def used_bytes(self) -> int:
@@ -172,6 +207,7 @@ class Budget:
         used_bytes = self.used_bytes
         ratios = (
             used_bytes / self.limit.limit_bytes if self.limit else 0.0,
+            self.promised_ratio,
             self._queue.index.size_bytes / limits.MAX_TASKS_BYTES,
             self._sessions.size_bytes / limits.MAX_SESSIONS_BYTES,
             len(self._sessions.ids) / limits.MAX_SESSIONS,
@@ -213,6 +249,20 @@ class Budget:
     def _excess_bytes(self, limit: StateLimit) -> int:
         return max(0, self.used_bytes - limit.limit_bytes)
 
+    # Eviction.
+
+    def make_room(self, now: int) -> None:
+        """Begin an entry of feature level 12 or later, whose first change has the time `now`."""
+        share.make_room(self._queue, self.used_bytes, now)
+        self._is_share_used_up = share.is_used_up(self._queue, now)
+
+    @property
+    def next_eviction_ms(self) -> int | None:
+        return share.next_eviction_ms(self._queue, self.used_bytes)
+
+    def has_backlog(self, now: int) -> bool:
+        return share.has_backlog(self._queue, self.used_bytes, now)
+
     # Admission.
 
     def refusal(self, command: Command, adds_id: bool, now: int) -> Refusal | None:
@@ -224,10 +274,20 @@ class Budget:
         """
         if type(command) is commands.PushBeaconEvent and (over := self._over_share(command, now)):
             return over
+        if self._queue.retention is not None:
+            if type(command) in _REPORTS:
+                self._admit_report(command, now)
+                return None
+            if over := self._over_share_or_reserve(command, now):
+                return over
+        return self._over_limit(command, adds_id, now)
+
+    def _over_limit(self, command: Command, adds_id: bool, now: int) -> Refusal | None:
         limit = self.limit
         if limit is None:
             return self._requests.refusal() if adds_id else None
-        if type(command) is PushTasks:
+        if type(command) in PLAIN_PUSHES:
+            assert isinstance(command, PushTasks)
             most_bytes = _most_bytes(command.tasks)
         elif isinstance(command, PutValue):
             most_bytes = MAX_NEW_KEY_BYTES + MAX_CHARACTER_BYTES * len(command.value)
@@ -248,16 +308,74 @@ class Budget:
 
     def early_refusal(self, push: PushTasks, request_id: str, now: int) -> Refusal | None:
         """Like `refusal`, for a leader that has not proposed `push` yet. It changes no record."""
-        return None if request_id in self._requests else self.refusal(push, bool(request_id), now)
+        if request_id in self._requests:
+            return None
+        self._is_share_used_up = share.is_used_up(self._queue, now)
+        return self.refusal(push, bool(request_id) and not self._requests.replaces_one(push), now)
+
+    def _admit_report(self, report: Command, now: int) -> None:
+        if type(report) is not commands.AckTask or len(report.result) > _FREE_RESULT_BYTES:
+            self.spare_bytes -= max(0, self._growth_bytes(report, adds_id=False, now=now))
+
+    def _over_share_or_reserve(self, command: Command, now: int) -> Refusal | None:
+        if isinstance(command, commands.ClaimTasks):
+            return self._claim_refusal(command)
+        if not self._is_share_used_up or type(command) not in PLAIN_PUSHES:
+            return None
+        if not self._growth_bytes(command, adds_id=False, now=now):
+            return None  # All its keys have their tasks already.
+        self.was_full = True
+        self._queue.flush()
+        return share.refusal(self._queue)
+
+    def _claim_refusal(self, claim: commands.ClaimTasks) -> Refusal | None:
+        """Hold back a claim whose results might not fit. An idle worker is not refused."""
+        queue = self._queue
+        if claim.queue.startswith(commands.OWN_QUEUE_PREFIX):
+            return None
+        is_reserve_used_up = self._is_reserve_used_up
+        if (queue.leases_left(claim) > 0 and not is_reserve_used_up) or not queue.has_ready(claim):
+            return None
+        limit = format_size(queue.limit_bytes)
+        if is_reserve_used_up:
+            usage = self.usage()
+            return NoRoomYet(
+                "overloaded",
+                f"No task is claimed until there is room for its result. The state counts "
+                f"{format_size(usage.used_bytes)} ({usage.parts}) with a state_limit of {limit}. "
+                f"{self._what_stays} To make room, {_REMOVE_TASKS}, or raise state_limit.",
+            )
+        return NoRoomYet(
+            "overloaded",
+            f"No task is claimed until another has finished. {queue.leases} tasks are leased, and "
+            f"a state_limit of {limit} has room for no more of their results. To run more at once, "
+            "raise state_limit.",
+        )
+
+    @property
+    def _is_reserve_used_up(self) -> bool:
+        if self._queue.index.size_bytes > limits.MAX_GROWN_TASKS_BYTES:
+            return True
+        if self.limit is None or self.spare_bytes > 0:
+            return False
+        return self.used_bytes > _work_ceiling(self.limit)
+
+    @property
+    def _what_stays(self) -> str:
+        if self._queue.may_evict:
+            return "Results count for a minute, request ids for an hour, and keys for a day."
+        return "Finished tasks count until task_retention ends, and request ids for an hour."
 
     def remember(self, request_id: str, command: Command, outcome: Outcome, now: int) -> None:
         """Remember the outcome of an admitted change, unless no reserve is left for it."""
         requests = self._requests
         limit = self.limit
         before_bytes = requests.footprint_bytes
-        if limit is None:
+        if self._has_share and isinstance(command, PushTasks) and type(outcome) is TasksOutcome:
+            requests.remember(request_id, command, PushedOutcome.of(outcome), now)
+        elif limit is None:
             requests.remember(request_id, command, outcome, now)
-        elif type(command) is PushTasks:
+        elif type(command) in PLAIN_PUSHES:
             requests.remember(request_id, command, without_payloads(outcome), now)
         elif (
             _must_be_remembered(command, outcome)
@@ -308,13 +426,13 @@ class Budget:
         used_bytes = self.used_bytes
         growth_bytes = max(0, self._growth_bytes(command, adds_id, now))
         is_ongoing = type(command) in _ONGOING_WORK
-        ceiling_bytes = _ceiling(command, limit, self._queue.unfinished)
-        fits = not growth_bytes or used_bytes + growth_bytes <= ceiling_bytes
-        if type(command) is PushTasks:
+        is_push = type(command) in PLAIN_PUSHES
+        fits = not growth_bytes or used_bytes + growth_bytes <= self._ceiling(command, limit)
+        if is_push:
             self.was_full = not fits
         # Other commands may add more than estimated.
-        if is_ongoing or type(command) in (PushTasks, *_PUTS):
-            self.spare_bytes = max(0, limit.limit_bytes - used_bytes - growth_bytes)
+        if is_ongoing or is_push or type(command) in _PUTS:
+            self.spare_bytes = max(0, self._push_ceiling(limit) - used_bytes - growth_bytes)
         if fits:
             return None
         more = ""
@@ -322,15 +440,42 @@ class Budget:
             more = ", and the rest of the reserve is kept for the unfinished tasks"
         elif is_ongoing:
             more = ", and the reserve for claims, results and errors is used up"
+        elif is_push and self._has_share:
+            more = ", of which pushes leave a sixteenth to the store and the sessions"
         usage = self.usage()
         step = _DELETE_KEYS if usage.kv_bytes > usage.tasks_bytes else _REMOVE_TASKS
-        return Refusal(
+        kind = NoRoomYet if is_push and self._is_draining else Refusal
+        return kind(
             "overloaded",
             f"The state has no room for this change: it counts {format_size(usage.used_bytes)} "
             f"({usage.parts}) with a state_limit of {format_size(limit.limit_bytes)}{more}. "
-            "Finished tasks count until task_retention ends, and request ids for an hour. "
-            f"To make room, {step}, or raise state_limit.",
+            f"{self._what_stays} To make room, {step}, or raise state_limit.",
         )
+
+    @property
+    def _is_draining(self) -> bool:
+        """True if workers are at work, or tasks will be evicted within a minute."""
+        return self._has_share and (self._queue.leases > 0 or self._queue.spare_from_ms < math.inf)
+
+    def _push_ceiling(self, limit: StateLimit) -> int:
+        left_bytes = limit.limit_bytes // LEFT_BY_PUSHES_DIVISOR if self._has_share else 0
+        return limit.limit_bytes - left_bytes
+
+    def _ceiling(self, command: Command, limit: StateLimit) -> int:
+        """Return the size up to which a command that is not essential may grow the state."""
+        if type(command) in PLAIN_PUSHES:
+            return self._push_ceiling(limit)
+        if type(command) in _LONG_TEXTS:
+            kept_bytes = FINISHING_BYTES * (self._queue.unfinished - 1)
+            # No ceiling may lie below the limit, or `spare_bytes` would admit what others refuse.
+            return max(limit.limit_bytes, _work_ceiling(limit) - kept_bytes)
+        if type(command) in _ONGOING_WORK:
+            return _work_ceiling(limit)
+        if type(command) is commands.PushClusterEvent:
+            return _essential_ceiling(limit) + limit.limit_bytes // OWN_EVENTS_RESERVE_DIVISOR
+        if self._has_share and type(command) is not commands.PushPeriod:
+            return min(limit.limit_bytes + self._queue.finished_bytes, _essential_ceiling(limit))
+        return limit.limit_bytes
 
     def _growth_bytes(self, command: Command, adds_id: bool, now: int) -> int:
         """Return the bytes that a change adds. With a request id, the outcome repeats its texts."""
@@ -344,7 +489,7 @@ class Budget:
             tasks = command.tasks
             if type(command) is commands.PushBeaconEvent:
                 tasks = self._queue.tasks_of_event(command, now)
-            id_bytes = footprint.of_pushed_outcome(tasks) if adds_id else 0
+            id_bytes = self._bytes_of_pushed_id(tasks) if adds_id else 0
             growth_bytes = self._queue.growth_bytes(tasks, now)
             if growth_bytes and type(command) is commands.PushPeriod:
                 growth_bytes += footprint.PERIOD_BYTES * len(tasks)
@@ -361,6 +506,12 @@ class Budget:
         if type(command) is commands.RetryTask or type(command) is commands.SweepTasks:
             return id_bytes + footprint.UNFINISHED_BYTES
         return id_bytes
+
+    def _bytes_of_pushed_id(self, tasks: Sequence[NewTask]) -> int:
+        if not self._has_share:
+            return footprint.of_pushed_outcome(tasks)
+        keys_bytes = footprint.LEASE_BYTES * sum([1 for new in tasks if new.key])
+        return footprint.REQUEST_BYTES + footprint.SLOT_BYTES + keys_bytes
 
     def _growth_of_put(self, put: PutValue, adds_id: bool) -> int:
         if self._kv.refusal(put):  # A deposed writer must learn that, even in a full state.
@@ -390,19 +541,6 @@ def _is_essential(command: Command) -> bool:
 def _must_be_remembered(command: Command, outcome: Outcome) -> bool:
     """Return True if the change took effect and was admitted with room for its request id."""
     return not isinstance(outcome, Refusal) and not _is_essential(command)
-
-
-def _ceiling(command: Command, limit: StateLimit, unfinished: int) -> int:
-    """Return the size up to which a command that is not essential may grow the state."""
-    if type(command) in _LONG_TEXTS:
-        kept_bytes = FINISHING_BYTES * (unfinished - 1)
-        # No ceiling may lie below the limit, or `spare_bytes` would admit what others refuse.
-        return max(limit.limit_bytes, _work_ceiling(limit) - kept_bytes)
-    if type(command) in _ONGOING_WORK:
-        return _work_ceiling(limit)
-    if type(command) is commands.PushClusterEvent:
-        return _essential_ceiling(limit) + limit.limit_bytes // OWN_EVENTS_RESERVE_DIVISOR
-    return limit.limit_bytes
 
 
 def _work_ceiling(limit: StateLimit) -> int:

@@ -44,6 +44,7 @@ from nefia.state.records import (
     Period,
     Record,
     Session,
+    SpentKey,
     Task,
     TunnelAccess,
     TunnelDefaults,
@@ -190,7 +191,7 @@ def _parts(
                 size_bytes += len(record.schedule)
             case TunnelRecord() if record.stored.restore.takes_saved:
                 of_tunnels.append(record)
-            case KeyValue() | DeadTaskFate():
+            case KeyValue() | SpentKey() | DeadTaskFate():
                 own.append(record)
             case _:
                 continue
@@ -290,6 +291,9 @@ class PendingRestore:
         for record in part.records():
             if isinstance(record, KeyValue):
                 self._add_key_value(record)
+            elif isinstance(record, SpentKey):
+                self._consistency.check_spent_key(record)
+                self.queue.spent.store(record)
             elif isinstance(record, DeadTaskFate):
                 self._consistency.check_fate(record)
                 self.queue.set_fate(record)

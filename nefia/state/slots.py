@@ -1,4 +1,4 @@
-"""The slots of the store's writers and of workers, each of which keeps only its last answer.
+"""The slots of the store's writers, workers and producers. Each keeps only its last answer.
 
 An importer stores its cursor a thousand times a second. Its request ids would fill the state long
 before the first one expired. But a writer that begins a write has seen the answer to the one
@@ -7,7 +7,7 @@ forgets each answer when the slot's next write arrives. A delayed copy of an ear
 recognized by its lower counter. These are the sessions of Ongaro's dissertation, section 6.3.
 
 A slot's last answer is found by its request id, as any other is (`deduplication`). `admin.attempts`
-has the writer's side. A worker numbers its claims in the same way.
+has the writer's side. A worker numbers its claims in the same way, and a producer its pushes.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from msgspec.structs import replace
 
 from nefia.base.errors import Conflict, NefiaError
 from nefia.state import footprint
-from nefia.state.commands import ClaimInSlot, DeleteValueInSlot, PutValueInSlot
+from nefia.state.commands import ClaimInSlot, DeleteValueInSlot, PushInSlot, PutValueInSlot
 from nefia.state.limits import MAX_EXPIRIES_PER_APPLY
 from nefia.state.records import Refusal, Request, Slot
 from nefia.state.tables import SortedTable
 
-InSlot: TypeAlias = PutValueInSlot | DeleteValueInSlot | ClaimInSlot
+InSlot: TypeAlias = PutValueInSlot | DeleteValueInSlot | ClaimInSlot | PushInSlot
 
 
 class LateWrite(Refusal, frozen=True, tag=22):

@@ -268,6 +268,11 @@ class NumberedTable(DigestedTable[int, R]):
     def __len__(self) -> int:
         return self._count
 
+    @property
+    def blocks(self) -> int:
+        """The number of blocks that have a record."""
+        return len(self._blocks)
+
     def get(self, key: int) -> R | None:
         block = self._blocks.get(key >> BLOCK_SHIFT)
         return None if block is None else block[key & BLOCK_MASK]

@@ -4,6 +4,8 @@ import pytest
 
 import nefia
 from nefia.admin import kept_connections, pushing, typed_client
+from nefia.api.queue import PushedMany, TaskParams
+from nefia.api.values import Json
 from nefia.state import limits
 from tests.admin.real_queue import queue_in
 
@@ -123,6 +125,48 @@ WIDE = "\N{GRINNING FACE}"
 def test_every_batch_keeps_the_limits_of_a_request(tmp_path, payloads, options):
     with queue_in(tmp_path) as (client, _):
         assert len(set(client.push_many(payloads, **options))) == len(payloads)
+
+
+def test_a_batch_ends_at_its_size():
+    """A refused batch is halved, so only the batches show whether they were too large."""
+    sent = []
+
+    def send(batch, _):
+        sent.append(len(batch.tasks))
+        return PushedMany([], changed=True)
+
+    third = "x" * (pushing.BATCH_CHARACTERS // 3 - 20)
+    tasks = pushing.tasks_of([third] * 7, None, TaskParams(Json.of(None)))
+    pushing.push_all(send, tasks, "r")
+    assert sent == [3, 3, 1]
+
+
+def test_request_ids_do_not_grow_with_the_number_of_calls(tmp_path, small_batches):
+    with queue_in(tmp_path) as (client, machine):
+        sizes = []
+        for _ in range(2):
+            for number in range(10):
+                client.push(number)
+                client.push_many(range(5))
+            sizes.append(machine.budget.usage().request_ids_bytes)
+    assert sizes[0] == sizes[1]
+
+
+def test_a_call_in_slots_goes_on_although_other_calls_came_between(tmp_path, small_batches):
+    with queue_in(tmp_path, refused={6}) as (client, _):
+        client.push_many(range(5))
+        with pytest.raises(nefia.Overloaded) as raised:
+            client.push_many(range(5))
+        for _ in range(3):
+            client.push_many(range(6), queue="other")
+        ids = client.push_many(range(5), request_id=raised.value.details["request_id"])
+    assert ids == ["6", "7", "8", "9", "28"]
+
+
+def test_below_level_12_a_push_goes_without_its_slot(tmp_path):
+    with queue_in(tmp_path, level=11) as (client, machine):
+        assert [client.push(number).id for number in range(3)] == ["1", "2", "3"]
+    assert "slot" not in {kind for kind, _ in machine.snapshot_records()}
 
 
 def test_unusual_values_come_back_as_they_were(tmp_path):

@@ -4,27 +4,15 @@ import pytest
 
 import nefia
 from nefia.admin import kept_connections, pushing
-from nefia.admin.actions.table import COMMANDS
-from nefia.admin.views import Views
-from nefia.state.commands import validate
 from nefia.state.limits import MAX_KEY_BYTES, MAX_PAYLOAD_BYTES
-from tests.cli.fake_daemon import FakeDaemon
-from tests.state.state_driver import Driver
+from tests.admin.real_queue import queue_in
 
 
 @pytest.fixture
 def queue(tmp_path, monkeypatch):
-    driver = Driver()
-    action = COMMANDS["queue_push"]
-
-    def push(request):
-        command = action.command(None, request)
-        validate(command, request.request_id)
-        return action.view(Views(0), request, driver.do(command, request.request_id))
-
     monkeypatch.setattr(pushing, "BATCH_TASKS", 2)
-    with FakeDaemon(tmp_path, is_exact=True, queue_push=push):
-        yield nefia.Client(tmp_path / "admin.sock"), driver.machine
+    with queue_in(tmp_path) as client_and_state:
+        yield client_and_state
     kept_connections.close_idle()
 
 

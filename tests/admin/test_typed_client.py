@@ -53,6 +53,38 @@ def test_an_unknown_outcome_is_not_hidden_by_a_later_error(client, tmp_path, las
     assert (raised.value.changed, raised.value.details) == ("unknown", {"request_id": "mine"})
 
 
+def test_a_push_waits_for_room_that_is_coming(client, tmp_path):
+    not_yet = nefia.Overloaded("full", is_temporary=True)
+    with FakeDaemon(tmp_path, queue_push=in_turn(not_yet, not_yet, ANSWER)):
+        assert client.push(1).id == "12"
+
+
+def test_a_push_that_has_waited_for_room_in_vain_gets_the_cause(client, tmp_path):
+    client.timeout = 0.1
+    not_yet = nefia.Overloaded("the cause", is_temporary=True)
+    with FakeDaemon(tmp_path, queue_push=not_yet), pytest.raises(nefia.Overloaded, match="cause"):
+        client.push(1)
+
+
+def test_push_many_waits_for_room_beyond_its_timeout(client, tmp_path):
+    client.timeout = 0.1
+    refusals = [nefia.Overloaded("full", is_temporary=True)] * 20
+    pushed = {"tasks": [{"id": "12", "state": "pending"}], "changed": True}
+    with FakeDaemon(tmp_path, queue_push=in_turn(*refusals, pushed)):
+        assert client.push_many([1]) == ["12"]
+
+
+def test_a_push_drops_its_slot_for_a_daemon_that_knows_none(client, tmp_path):
+    def push(request):
+        return nefia.InvalidArgument('unknown parameter "slot"') if request.params.slot else ANSWER
+
+    with FakeDaemon(tmp_path, queue_push=push) as daemon:
+        assert [client.push(1).id for _ in range(2)] == ["12", "12"]
+    refused, repeated = daemon.requests[-2:]
+    assert refused.params.slot
+    assert repeated.request_id == refused.request_id
+
+
 @pytest.mark.parametrize("error", [nefia.Overloaded("full"), nefia.TooLarge("big")])
 def test_a_refusal_is_raised_at_once(client, tmp_path, error):
     with FakeDaemon(tmp_path, queue_push=error) as daemon, pytest.raises(type(error)):

@@ -236,7 +236,7 @@ def test_the_defaults_are_the_documented_ones() -> None:
     assert DEFAULTS.session_ttl_minutes == 1440
     assert DEFAULTS.session_idle_timeout_minutes == 30
     assert DEFAULTS.session_gc_interval_minutes == 5
-    assert DEFAULTS.task_retention == 86_400.0
+    assert DEFAULTS.task_retention is None
     assert not DEFAULTS.cluster.enabled
 
 

@@ -67,6 +67,20 @@ async def test_a_snapshot_is_taken_when_enough_was_applied(nursery: trio.Nursery
     await fill(cluster, 1)
 
 
+async def test_a_state_that_only_grows_takes_snapshots(nursery: trio.Nursery) -> None:
+    """Five entries of a few kilobytes are neither many nor large, but they are much to replay."""
+    cluster = with_snapshots(nursery, SnapshotSettings(max_work=450))
+    await cluster.form("n1")
+    # The second waits for a change for each KiB of the first, whose 500 tasks count 1,635 KiB.
+    for snapshots, pushes in ((1, 5), (2, 17)):
+        for _ in range(pushes):
+            await trio.sleep(5)
+            assert len(held(cluster, "n1")) == snapshots - 1
+            await cluster.ask("n1", "queue_push", tasks=[{"payload": 1}] * 100)
+        await trio.sleep(5)
+        assert len(held(cluster, "n1")) == snapshots
+
+
 async def test_no_snapshot_is_taken_below_the_threshold(nursery: trio.Nursery) -> None:
     cluster = with_snapshots(nursery, evolve(FEW, threshold=500))
     await cluster.form("n1")

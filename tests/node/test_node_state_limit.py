@@ -134,7 +134,7 @@ async def test_every_node_warns_from_80_percent(nodes):
     having(nodes, limit_mib=4)
     await nodes.form("n1", "n2", "n3")
     seen = set()
-    for _ in range(26):
+    for _ in range(24):
         await nodes.push("n1", PAYLOAD)
         await trio.sleep(1)
         size = (await nodes.ask("n2", "status"))["state_size"]

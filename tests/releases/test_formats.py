@@ -29,6 +29,7 @@ RELEASED_FORMATS = {
     **dict.fromkeys(("unused_names", "tunnel_dns", "device_lifetime"), 7),
     "key_value": 8,
     "slot": 9,
+    **dict.fromkeys(("task_retention", "spent_key"), 11),
 }
 
 
@@ -84,7 +85,7 @@ def test_a_value_that_the_previous_release_would_call_corrupt_raises_the_format(
 def test_a_request_record_holds_only_outcomes_whose_format_is_known():
     """A new outcome has to raise its snapshot's format: see `Request.level_of_values`."""
     tags = {outcome.__struct_config__.tag for outcome in get_args(records.Outcome)}
-    assert tags == {1, 2, 3, 4, 5, 6, 10, 12, 13, 20, 21, records.Denial.__struct_config__.tag}
+    assert tags == {1, 2, 3, 4, 5, 6, 10, 12, 13, 20, 21, 105, records.Denial.__struct_config__.tag}
     cache = RequestCache(())
     cache.remember("id", RevokeGrants(""), records.Denial("signed_out"), 0)
     assert "id" not in cache

@@ -19,7 +19,7 @@ from random import Random
 import trio
 from attrs import evolve
 
-from nefia.admin.attempts import IdleSlots, StoreAttempts
+from nefia.admin.attempts import IdleSlots, SlotAttempts
 from nefia.api.kv import KvDelete, KvPut
 from nefia.base.errors import NefiaError, OutcomeUnknown
 from nefia.base.feature_levels import OLDEST_LEVEL
@@ -139,7 +139,7 @@ class KvClient(Client):
         last = self._random.randint(1, MAX_ATTEMPTS)
         said = None
         try:
-            with StoreAttempts(WRITES[action](**args), request_id, self._any_process().slots) as it:
+            with SlotAttempts(WRITES[action](**args), request_id, self._any_process().slots) as it:
                 for number in count(1):
                     said = await self._attempt(it)
                     if said["ok"]:
@@ -153,7 +153,7 @@ class KvClient(Client):
                 return said
         return None
 
-    async def _attempt(self, attempts: StoreAttempts) -> Json:
+    async def _attempt(self, attempts: SlotAttempts) -> Json:
         world, random = self._world, self._random
         unknown = {"ok": False, "error": OutcomeUnknown("no answer").to_json()}
         if not world.up:

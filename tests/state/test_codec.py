@@ -184,6 +184,8 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.DeleteValue("a/b", 7, 3),
     c.PutValueInSlot("a/b", "1042", 7, 3, "5e", 2),
     c.DeleteValueInSlot("a/b", 7, 3, "5e", 2),
+    c.PushInSlot((TASK,), "5e", 2),
+    c.SetRetention(86_400_000, 300_000, is_upper_bound=True),
     c.ClaimInSlot("w", "q", "h", 1000, 8, True, True, 3, "d", True, "5e", 2),
     c.Exchange(
         "q",

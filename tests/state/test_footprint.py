@@ -9,6 +9,7 @@ from base64 import b64encode
 import pytest
 from msgspec.structs import astuple, replace
 
+from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL, TRIALS_LEVEL
 from nefia.state import codec
 from nefia.state import commands as c
 from nefia.state.machine import Machine
@@ -94,9 +95,10 @@ SHAPES = {
 
 @pytest.mark.parametrize("ids", [False, True])
 @pytest.mark.parametrize("shape", SHAPES)
-def test_a_record_counts_more_than_it_takes(shape, ids):
+@pytest.mark.parametrize("level", [SAFE_DEFAULTS_LEVEL, TRIALS_LEVEL])
+def test_a_record_counts_more_than_it_takes(level, shape, ids):
     """The records are loaded from a snapshot, where they share the fewest objects."""
-    driver = at_level(driver=limited(2**30))
+    driver = at_level(level, limited(2**30))
     driver.do(c.AdvanceTime())
     empty_bytes = min(bytes_to_load(driver.machine) for _ in range(2)) + NOISE_BYTES
     for n in range(COUNT):
@@ -123,6 +125,23 @@ def test_a_done_task_counts_more_than_it_takes_with_no_time_in_common():
         sizes.append((taken_bytes, driver.machine.budget.used_bytes))
     (taken_before, used_before), (taken, used) = sizes
     assert 1.5 * (taken - taken_before) <= used - used_before < 1.9 * (taken - taken_before)
+
+
+@pytest.mark.parametrize(("keys", "failures"), [(256, 0), (0, 1)], ids=["keys", "rare failures"])
+def test_what_evicted_tasks_leave_counts_more_than_it_takes(keys, failures):
+    driver = at_level(TRIALS_LEVEL, limited(2**30))
+    empty_bytes = min(bytes_to_load(driver.machine) for _ in range(2)) + NOISE_BYTES
+    for block in range(11):
+        tasks = [c.NewTask(b"1", key=f"{block}-{n}" if n < keys else "") for n in range(256)]
+        driver.do(c.PushTasks(tuple(tasks)))
+        for n, task in enumerate(driver.claims(limit=256)):
+            driver.now_ms += 1
+            driver.do(c.AckTask(task.id, task.token, b'{"exit_code":1}' if n < failures else b"1"))
+    for _ in range(3):
+        driver.machine._queue.evict(2**30, driver.now_ms + DAY_MS // 2)
+    assert len(driver.machine.list_tasks()[0]) == 11 * failures
+    taken_bytes = min(bytes_to_load(driver.machine) for _ in range(2))
+    assert 1.5 * (taken_bytes - empty_bytes) <= driver.machine.budget.used_bytes
 
 
 def bytes_to_load(machine):

@@ -9,6 +9,7 @@ from attrs import evolve
 from msgspec.structs import replace
 
 from nefia.base.errors import DataDamaged, LeaseLost, NotFound
+from nefia.base.feature_levels import NEWEST_LEVEL
 from nefia.state import commands, tables
 from nefia.state.commands import (
     AckTask,
@@ -34,6 +35,7 @@ from nefia.state.records import (
     IssuedFile,
     PeerSighting,
     Refusal,
+    SpentKey,
     TimeOutcome,
     TunnelRecord,
 )
@@ -118,7 +120,8 @@ def test_the_records_of_a_snapshot_do_not_change_while_they_are_written() -> Non
 
 
 def test_kinds_name_the_classes_of_records() -> None:
-    driver = at_level(driver=busy())
+    driver = at_level(NEWEST_LEVEL, busy())
+    driver.machine._queue.spent.store(SpentKey(DAY_MS, "5e", "mail", 1, b""))
     run(driver, None, queue="invoices")
     run(driver, b"null", queue="invoices")
     driver.do(commands.SetStateLimit(1 << 30))
@@ -312,6 +315,7 @@ STRANGE: list[Command] = [
     commands.DeleteValue(NO_TEXT, HUGE, HUGE),
     commands.PutValueInSlot(NO_TEXT, NO_TEXT, slot=NO_TEXT, counter=HUGE),
     commands.DeleteValueInSlot(NO_TEXT, slot=NO_TEXT, counter=-HUGE),
+    commands.PushInSlot((NewTask(b"1", key=NO_TEXT),), NO_TEXT, HUGE),
     commands.ClaimInSlot("", NO_TEXT, NO_TEXT, 0, -1, slot=NO_TEXT, counter=HUGE),
     commands.Exchange(NO_TEXT, (commands.ReturnTask(NO_TEXT, HUGE),), None),
     commands.MovePerson(GRANT.holder, GRANT.holder, NO_TEXT),

@@ -20,12 +20,13 @@ from nefia.admin import MAX_LINE_BYTES
 from nefia.admin.actions.action import Action, performs, proposes
 from nefia.admin.actions.context import Context, to_forward
 from nefia.admin.actions.requeue import with_delivery
+from nefia.admin.attempts import is_temporary, pauses
 from nefia.admin.parameters import json_bytes
 from nefia.admin.protocol import AdminRequest, JsonObject, Requeue
 from nefia.admin.views import Views
 from nefia.api import queue as api
 from nefia.api.action import Done
-from nefia.base.errors import NoLeader, NotLeader, OutcomeUnknown
+from nefia.base.errors import NoLeader, NotLeader, OutcomeUnknown, Overloaded
 from nefia.base.fairness import YieldBudget
 from nefia.state import footprint
 from nefia.state.commands import (
@@ -43,6 +44,7 @@ from nefia.state.commands import (
     FailTask,
     FailWithLongError,
     NewTask,
+    PushInSlot,
     PushPeriod,
     PushTasks,
     ReleaseClaim,
@@ -62,6 +64,8 @@ CLAIM_SECONDS = 15.0
 """How long a forwarded claim may take in addition to its wait."""
 NEXT_LEADER_SECONDS = 0.05
 """How long a forwarded claim pauses while no leader is known."""
+ROOM_SECONDS = 1.0
+"""The longest pause of a claim that waits for room for its results."""
 MAX_ROTATIONS = 4096
 """How many hosts have their own position in the round robin over the queues. With one position for
 all, two hosts that claim alternately would each get tasks from every other queue only."""
@@ -162,6 +166,8 @@ class QueueActions:
             tasks: tuple[NewTask, ...] = (_new_task(push),)
         else:
             tasks = tuple(map(_new_task, push.tasks))
+        if push.slot and self._node.replica.feature_level >= PushInSlot.level:
+            return PushInSlot(tasks, push.slot, push.slot_counter)
         if (period := push.period) is None:
             return PushTasks(tasks)
         return PushPeriod(tasks, period.schedule, period.ends_in.ms, period.only_newest)
@@ -247,13 +253,20 @@ class QueueActions:
         make_command: Callable[..., Any] = partial(action.command, self)
         view = action.view
         assert view is not None
+        pause = pauses(ROOM_SECONDS)
         while True:
             # A follower cancels a claim before it releases it, and no claim may follow its release.
             await trio.lowlevel.checkpoint_if_cancelled()
             remaining = max(deadline - trio.current_time(), 0.0)
             command = make_command(request, wait=remaining > 0)
-            with self._requeued_if_cancelled(request):
-                outcome = await self._context.commit(command, request.request_id)
+            try:
+                with self._requeued_if_cancelled(request):
+                    outcome = await self._context.commit(command, request.request_id)
+            except Overloaded as error:
+                if not (remaining and is_temporary(error)):
+                    raise
+                await trio.sleep(min(next(pause), remaining))
+                continue
             assert isinstance(outcome, TasksOutcome)
             if outcome.tasks or not remaining:
                 return view(self._context.views(), request, outcome)

@@ -485,8 +485,17 @@ class StateNearlyFull(StatusWarning, tag="state_nearly_full"):
     """The largest queue. Empty unless the tasks are the largest part."""
     task_state: Public[str] = ""
     """The state of most tasks in that queue."""
+    is_half: bool = False
+    """True if `ratio` is that of the finished tasks and keys that cannot be evicted, to their half
+    of the limit. Only pushes are refused when that is full."""
 
     def fact(self) -> str:
+        if self.is_half:
+            return (
+                f"finished tasks and keys that must stay take {self.ratio:.0%} of their half of "
+                f"the state, and pushes are refused at 100%; most are {self.task_state} tasks of "
+                f"the queue {shlex.quote(self.queue)}"
+            )
         bound = "a fixed bound"
         if self.limit_bytes:
             bound = f"its state_limit of {format_size(self.limit_bytes)}"
@@ -503,6 +512,8 @@ class StateNearlyFull(StatusWarning, tag="state_nearly_full"):
         return f"raise state_limit, if all members have the memory. Or {self._how_to_make_room()}"
 
     def _how_to_make_room(self) -> str:
+        if self.is_half:
+            return self._how_to_remove_tasks()
         if self.parts.startswith("sessions"):
             return "if sessions are no longer in use, close them with nefia session close"
         if self.parts.startswith("request ids"):
@@ -514,6 +525,9 @@ class StateNearlyFull(StatusWarning, tag="state_nearly_full"):
             return "if keys are no longer in use, remove them with nefia kv delete"
         if self.parts.startswith("tunnel peers"):
             return "if peers are no longer in use, remove them with nefia tunnel remove"
+        return self._how_to_remove_tasks()
+
+    def _how_to_remove_tasks(self) -> str:
         if not self.queue:
             return "if nobody needs the finished tasks, run nefia queue remove --state done"
         if self.task_state == "leased":

@@ -90,6 +90,7 @@ class _Follower:
         self._deadline = began + (setup.timeout or math.inf)
         self._unfinished = dict.fromkeys(ids, 0)
         """For each task, the last attempt whose failure was shown."""
+        self._gone: list[str] = []
         self._is_cut_off = False
         self._unclaimed = UnclaimedTasks(setup)
 
@@ -100,6 +101,7 @@ class _Follower:
             while True:
                 yield from self._look()
                 if not self._unfinished:
+                    self._require_none_gone()
                     return
                 remaining = self._deadline - time.monotonic()
                 if remaining <= 0:
@@ -110,8 +112,6 @@ class _Follower:
                 pause = min(2 * pause, MAX_POLL_SECONDS)
         except NefiaError as error:
             error.changed = True
-            if isinstance(error, NotFound):
-                error.hint = "the task was pushed, but removed before its result could be read"
             raise
         except KeyboardInterrupt:
             note(f"\nInterrupted. {self._how_to_go_on()}.")
@@ -129,6 +129,10 @@ class _Follower:
                     note(f"Still waiting. The tasks cannot be read now: {error.message}")
                 self._is_cut_off = True
                 return
+            except NotFound:  # The results of the other tasks are still of use.
+                del self._unfinished[task_id]
+                self._gone.append(task_id)
+                continue
             self._is_cut_off = False
             task = answer.result.task
             if task.finished_at is not None:
@@ -139,6 +143,15 @@ class _Follower:
             elif task.state == "pending":
                 waiting.append(task)
         self._unclaimed.watch(waiting)
+
+    def _require_none_gone(self) -> None:
+        if self._gone:
+            raise NotFound(
+                f"these tasks have gone, and their outcome is no longer kept: {listed(self._gone)}",
+                hint="they were pushed, but removed before their results could be read. A "
+                "task_retention in nefia.yaml keeps every finished task that long",
+                is_gone=True,
+            )
 
     def _show_failed_attempt(self, task: Task) -> None:
         """Say why the wait goes on, since the next attempt can be minutes away."""

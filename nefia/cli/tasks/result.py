@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from nefia.admin.reports import DROPPED
-from nefia.api.queue import Task, is_lease_expiry
+from nefia.api.queue import DROPPED, Task, is_lease_expiry
 
 OUTCOME_UNKNOWN = "[The outcome is unknown: the host has not reported the command's end.]\n"
 """The last line of the output if ssh has ended while the remote command may have been running.

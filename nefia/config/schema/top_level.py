@@ -390,11 +390,12 @@ class Config:
         "How often expired sessions are deleted. They are invisible from the moment they expire. "
         "The leader's value applies, so keep it equal on all nodes.",
     )
-    task_retention: float = setting(
-        duration(SHORTEST_RETENTION, LONGEST_RETENTION),
-        "24h",
-        "How long the queue keeps finished tasks. Tasks with a key are kept for at least 24 h. "
-        "The leader's value applies, so keep it equal on all nodes.",
+    task_retention: float | None = setting(
+        optional(duration(SHORTEST_RETENTION, LONGEST_RETENTION), absent=None),
+        "",
+        "How long the queue keeps every finished task; one with a key stays for at least 24 h. "
+        "Empty: 24 h, but [successful tasks go sooner](../operate/memory.md#finished-tasks) if "
+        "their room is needed. The leader's value applies, so keep it equal on all nodes.",
     )
     state_limit: int | None = setting(
         optional(size(SMALLEST_STATE_LIMIT, LARGEST_STATE_LIMIT), absent=None),

@@ -205,8 +205,14 @@ class StateLimiter:
         limit = usage.limit_bytes
         is_at_limit = limit and usage.used_bytes >= WARNING_RATIO * limit
         full = StateNearlyFull(usage.ratio, limit if is_at_limit else None, usage.parts)
+        machine = self._replica.applier.machine
+        if machine.budget.promised_ratio >= usage.ratio:
+            queue, state = machine.largest_finished_queue()
+            return StateNearlyFull(
+                usage.ratio, limit, usage.parts, queue, state.value, is_half=True
+            )
         others = usage.sessions_bytes, usage.request_ids_bytes, usage.tunnels_bytes, usage.kv_bytes
-        largest = self._replica.applier.machine.largest_queue()
+        largest = machine.largest_queue()
         if largest is not None and usage.tasks_bytes >= max(others):
             full.queue = largest[0]
             full.task_state = largest[1].value

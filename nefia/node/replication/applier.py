@@ -51,6 +51,8 @@ class Applier:
         """The index of the newest entry that the core has emitted."""
         self.applied_bytes = 0
         """The size of the entries that this process has applied, including replayed ones."""
+        self.applied_work = 0
+        """How many changes of tasks these entries have made."""
         self._failing: dict[int, int] = {}
         """The position of the change that is known to fail, by entry index."""
         self._proposed: dict[int, tuple[int, ProposedEntry]] = {}
@@ -106,6 +108,7 @@ class Applier:
         except CommandFailed as failure:
             self.fail(failure)
             return
+        self.applied_work += self.machine.take_work()
         self.on_applied(time.perf_counter() - began)
         self._notify_applied()
 

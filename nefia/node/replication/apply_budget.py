@@ -47,6 +47,7 @@ def _claim(command: Command, task_effort: int) -> int:
 
 _EFFORTS: dict[type[Command], Callable[[Any, int], int]] = {
     commands.PushTasks: _push,
+    commands.PushInSlot: _push,
     commands.PushBeaconEvent: _push,
     commands.PushClusterEvent: _push,
     commands.PushPeriod: lambda push, task_effort: (

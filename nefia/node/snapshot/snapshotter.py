@@ -4,11 +4,13 @@ A snapshot rewrites the whole state. With a state of 1 GB, a snapshot after ever
 cost far more than the changes themselves. So the larger the state, the more log may gather first.
 
 The state's size is what it counts against its limit (`state.footprint`). A record counts more there
-than it takes in the log. So a state that only grows is seldom rewritten, which would free no space.
+than it takes in the log. But a small log can be much work: a claim of 20 bytes changes 64 tasks. So
+the changes of tasks count too. That bounds what a restart replays, even if the state only grows.
 
 Unless one is requested, a snapshot is due when the log since the last one
 
 * is larger than both the state and `max_log_bytes`; or
+* has made `max_work` changes of tasks, and more for a large snapshot (`STATE_BYTES_PER_CHANGE`); or
 * has `snapshot_threshold` entries, which is checked every `snapshot_interval`. If the operator has
   not set that key, the threshold rises with the state (`STATE_BYTES_PER_ENTRY`).
 
@@ -50,6 +52,9 @@ from nefia.storage.snapshot.interface import SnapshotStore
 STATE_BYTES_PER_ENTRY = 4096
 """The default threshold is one entry for this much state. Replaying that many small entries takes
 about twice as long as loading the state, and each fills at most one block of the disk."""
+STATE_BYTES_PER_CHANGE = 1024
+"""The log may change one task for this much of the last snapshot's state. Replaying that takes
+about as long as loading the snapshot."""
 MARKS_PER_LOG = 16
 """A *mark* notes how many bytes of log precede an index. `max_log_bytes` has this many marks."""
 MAX_MARKS = 4 * MARKS_PER_LOG
@@ -81,6 +86,8 @@ class Snapshotter:
         self._taking = trio.Lock()
         self._covered_bytes = 0
         """`Applier.applied_bytes` at the last snapshot."""
+        self._due_work = self._work_until_next()
+        """The `Applier.applied_work` at which a snapshot is due."""
         self._marks = deque([(0, 0)], maxlen=MAX_MARKS)
         """Some recently applied indexes, each with `Applier.applied_bytes` at that time."""
 
@@ -133,9 +140,16 @@ class Snapshotter:
 
     @property
     def _log_is_long(self) -> bool:
-        if self._bytes_since <= self._settings.max_log_bytes or self._entries_since <= 0:
+        if self._entries_since <= 0:
             return False
-        return self._bytes_since > self._state_bytes
+        if self.replica.applier.applied_work >= self._due_work:
+            return True
+        is_large = self._bytes_since > self._settings.max_log_bytes
+        return is_large and self._bytes_since > self._state_bytes
+
+    def _work_until_next(self) -> float:
+        """Return how many changes of tasks may follow a snapshot of the present state."""
+        return max(self._settings.max_work, self._state_bytes / STATE_BYTES_PER_CHANGE)
 
     @property
     def _has_many_entries(self) -> bool:
@@ -191,6 +205,7 @@ class Snapshotter:
         encoder = Encoder(machine.snapshot_records())
         place = self._place(machine.applied_index)
         applied_bytes = self.replica.applier.applied_bytes
+        due_work = self.replica.applier.applied_work + self._work_until_next()
         described = SnapshotOrigin(place, self._cluster_id(), machine.time_ms, nefia.__version__)
         writer = await self.snapshots.create(described)
         try:
@@ -201,6 +216,7 @@ class Snapshotter:
             await writer.abandon()
             raise
         self._covered_bytes = applied_bytes
+        self._due_work = due_work
         _log.info(
             "snapshot_taken",
             snapshot=info.id,

@@ -43,6 +43,8 @@ class SetRetention(Command, frozen=True, tag=14):
 
     task_retention_ms: int
     session_gc_ms: int
+    is_upper_bound: Annotated[bool, Since(12)] = False
+    """True if nobody has written a `task_retention`, so that successful tasks may go earlier."""
 
     def check(self) -> None:
         least_ms = limits.MIN_RETENTION_MS
@@ -50,7 +52,9 @@ class SetRetention(Command, frozen=True, tag=14):
         lasts("session gc interval", self.session_gc_ms, least_ms, limits.MAX_LIFETIME_MS)
 
 
-DEFAULT_RETENTION = SetRetention(limits.DEFAULT_RETENTION_MS, limits.DEFAULT_SESSION_GC_MS)
+DEFAULT_RETENTION = SetRetention(
+    limits.DEFAULT_RETENTION_MS, limits.DEFAULT_SESSION_GC_MS, is_upper_bound=True
+)
 
 
 class SetStateLimit(Command, frozen=True, tag=41):

@@ -81,6 +81,26 @@ class PushTasks(Command, frozen=True, tag=5):
         return [("NewTask", astuple(new)) for new in self.tasks]
 
 
+class PushInSlot(PushTasks, frozen=True, tag=107):
+    """A push whose answer is kept only until the next request of its slot (`state.slots`).
+
+    Its `content` is that of a plain push, so its request id repeats it with no slot.
+    """
+
+    level = 12
+
+    slot: str = ""
+    counter: int = 0
+
+    def check(self) -> None:
+        super().check()
+        slot(self.slot, self.counter)
+
+
+PLAIN_PUSHES = frozenset({PushTasks, PushInSlot})
+"""The pushes that are neither the run of a schedule nor an event."""
+
+
 class PushBeaconEvent(PushTasks, frozen=True, tag=180):
     """Pushes the tasks of a beacon's event, within the shares of `state.memory_limit`."""
 

@@ -30,6 +30,7 @@ from nefia.state.records import (
     PeerProfile,
     PeerSighting,
     Record,
+    SpentKey,
     TunnelAccess,
     TunnelDefaults,
     TunnelPeer,
@@ -298,7 +299,7 @@ class RestoreRecords(Command, frozen=True, tag=75):
     def carries(cls, kind: type[Record]) -> bool:
         return kind.stored.level >= cls.level and kind.stored.restore.takes_saved
 
-    def records(self) -> list[TunnelRecord | KeyValue | DeadTaskFate]:
+    def records(self) -> list[TunnelRecord | KeyValue | SpentKey | DeadTaskFate]:
         """Decode the records. Raises InvalidArgument."""
         kind: Any = KINDS.get(self.kind)
         try:

@@ -237,29 +237,38 @@ class TaskIndex:
         """Give a new or retried task its key, whichever task held it before."""
         self.by_key[task.queue, task.key] = task.number
 
-    def remove(self, task: Task) -> None:
-        """Remove a task that is not leased."""
-        self.count(task.queue, 0, task.size_bytes)
-        if task.key:
-            self.senders.remove(task)
-            self._count_scheduled(task, -1)
-        self.content_bytes -= footprint.of_content((task,))
-        name = (task.queue, task.key)
-        if task.key and self.by_key.get(name) == task.number:
-            del self.by_key[name]
-        stage = self.stage_of(task)
-        buckets = self._groups[task.queue, task.host]
-        if stage != READY:
-            self._cancel_timer(task, stage, buckets)
-        if task.key and self.periods.records.get(task.number):
+    def remove(self, tasks: Sequence[Task]) -> None:
+        """Remove tasks that are not leased."""
+        self.content_bytes -= footprint.of_content(tasks)
+        groups: dict[Group, int] = {}
+        for task in tasks:
+            self.count(task.queue, 0, task.size_bytes)
+            stage = self.stage_of(task)
+            if stage != READY:
+                self._cancel_timer(task, stage, self._groups[task.queue, task.host])
+            if task.key:
+                self._remove_key(task)
+            group = task.queue, task.host, stage, task.priority, task.number >> BLOCK_SHIFT
+            groups[group] = groups.get(group, 0) | BITS[task.number & BLOCK_MASK]
+        for group, bits in groups.items():
+            self._leave(group, bits)
+
+    def _remove_key(self, task: Task) -> None:
+        self.senders.remove(task)
+        self._count_scheduled(task, -1)
+        if self.by_key.get((task.queue, task.key)) == task.number:
+            del self.by_key[task.queue, task.key]
+        if self.periods.records.get(task.number):
             self.periods.remove(task.number)
-        block = task.number >> BLOCK_SHIFT
-        bit = BITS[task.number & BLOCK_MASK]
-        for (queue, host), bucket in zip(filters(task.queue, task.host), buckets, strict=True):
-            bucket.remove(stage, (-task.priority, task.queue), block, bit)
+
+    def _leave(self, group: Group, bits: int) -> None:
+        own_queue, own_host, stage, priority, block = group
+        buckets = self._groups[own_queue, own_host]
+        for (queue, host), bucket in zip(filters(own_queue, own_host), buckets, strict=True):
+            bucket.remove(stage, (-priority, own_queue), block, bits)
             if not bucket.at(stage) and bucket.is_empty and (queue, host) != (ANY, ANY):
                 del self._buckets[queue, host]
-                self._groups.pop((task.queue, task.host), None)
+                self._groups.pop((own_queue, own_host), None)
                 if queue != ANY and host == ANY:
                     self.queues.remove(queue)
                     del self.queue_bytes[queue]

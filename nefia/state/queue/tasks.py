@@ -12,9 +12,11 @@
 | pending, leased    | cancel                           | cancelled                     |
 | dead, cancelled    | retry                            | pending, with attempt 0       |
 | done, dead, canc.  | the end of its retention         | removed                       |
+| done               | eviction, if it has succeeded    | removed                       |
 | all but leased     | remove                           | removed                       |
 
-From feature level 11 on, a dead task outlasts its retention until its work is done (`dead`).
+From feature level 11 on, a dead task outlasts its retention until its work is done (`dead`). From
+level 12 on, a successful task may go before its retention ends (`finished`).
 
 A task is ready when it is pending and its `run_at_ms` has come. A claim takes the ready task with
 the highest priority, and among those the oldest: the one with the smallest number, whenever it
@@ -22,19 +24,21 @@ became ready. If a claim covers several queues, those with that priority are ser
 a flooded queue starves no other.
 
 A key names one task of its queue until `KEY_MEMORY_MS` after that task has finished. A push with a
-key in use returns the existing task unchanged. So a task with a key is kept at least that long. If
-it is kept longer it loses its key, and it cannot be retried while another task has that key. For
-the task of a period, these times count from the period's end if that is later.
+key in use returns the existing task unchanged. So a task with a key is kept at least that long,
+or else its key is (`keys`). If it is kept longer it loses its key, and it cannot be retried while
+another task has that key. For the task of a period, these times count from the period's end if that
+is later.
 
 From feature level 11 on, a client's push is refused if its key stands for another task (`keys`).
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sequence
 from functools import lru_cache, partial
 from hashlib import blake2b
-from itertools import compress, islice
+from itertools import compress, count, islice
 from sys import intern
 
 from msgspec.structs import replace
@@ -49,12 +53,15 @@ from nefia.state.limits import (
     MAX_EXPIRIES_PER_APPLY,
     MAX_GROWN_TASKS_BYTES,
     MAX_NAMED_BYTES,
+    MAX_RESULT_BYTES,
     MAX_SWEPT_TASKS,
     MAX_TASKS_BYTES,
+    MIN_LEASES,
     effort,
 )
 from nefia.state.queue import keys
 from nefia.state.queue.dead import DeadTasks, exit_code_of
+from nefia.state.queue.finished import FinishedTasks
 from nefia.state.queue.index import (
     DELAYED,
     KEY_MEMORY_MS,
@@ -79,15 +86,18 @@ from nefia.state.records import (
     DeadTaskKeeping,
     Outcome,
     Period,
+    PushedOutcome,
     QueueStats,
     Refusal,
+    SpentKey,
     SweepOutcome,
     Task,
+    TaskRetention,
     TasksOutcome,
     TaskState,
     TimeOutcome,
 )
-from nefia.state.tables import NumberedTable, page_of
+from nefia.state.tables import BLOCK_SIZE, NumberedTable, page_of
 from nefia.state.validation import task_number
 
 BACKOFF_MS = (10_000, 300_000, 600_000)
@@ -95,15 +105,26 @@ BACKOFF_MS = (10_000, 300_000, 600_000)
 and the default three attempts outlast a restart of a service that the task depends on."""
 
 REPLACED = "A newer period has replaced it."
+NOT_KEPT = "The task has finished, and its result is no longer kept."
+MAX_EVICTIONS = 2 * MAX_EXPIRIES_PER_APPLY
+"""The `effort` that one entry spends on evicting tasks. It is as many as one entry can finish."""
+DIGESTED_BYTES = 256
+"""Taking the digest of this much payload is an `effort` of 1."""
 KEPT_SHARE_DIVISOR = 8
 """The dead tasks that outlast their retention take at most this part of the state's limit."""
 
+_UNFINISHED = (LEASED, PENDING)
 _NAMED_TASKS_TOO_LARGE = Refusal(
     "too_large", f"These tasks take more than {MAX_NAMED_BYTES} bytes together; name fewer at once."
 )
 _NO_ROOM_FOR_TEXT = Refusal(
     "overloaded", f"All tasks take {MAX_GROWN_TASKS_BYTES} bytes: no more results or errors fit."
 )
+
+
+def most_leases(limit_bytes: int) -> int:
+    """Return how many tasks may be leased at once, so that their largest results fit the limit."""
+    return max(MIN_LEASES, limit_bytes // footprint.weighted(MAX_RESULT_BYTES))
 
 
 def backoff_ms(number: int, attempt: int, delays_ms: Sequence[int] = BACKOFF_MS) -> int:
@@ -141,6 +162,35 @@ def interned(task: Task) -> Task:
     )
 
 
+def _as_pushed(number: int, new: NewTask, now: int) -> Task:
+    return Task(
+        number,
+        intern(new.queue or DEFAULT_QUEUE),
+        intern(new.host),
+        new.payload,
+        new.priority,
+        now + new.delay_ms if new.delay_ms else now,
+        0,  # attempt
+        new.max_attempts,
+        new.key,
+        PENDING,
+        "",  # worker
+        0,  # token
+        0,  # lease_expires_ms
+        b"",  # result
+        "",  # error
+        now,
+        now,
+        0,  # finished_ms
+    )
+
+
+def _stand_in(number: int, new: NewTask, state: TaskState, now: int) -> Task:
+    """Return the answer to a push of `new`, whose key belongs to a task that has gone."""
+    task = replace(_as_pushed(number, new, now), state=state)
+    return _finished(task, state, now, result=b"", error=NOT_KEPT) if task.is_finished else task
+
+
 def _finished(task: Task, state: TaskState, now: int, result: bytes, error: str) -> Task:
     return replace(
         task,
@@ -156,8 +206,8 @@ def _finished(task: Task, state: TaskState, now: int, result: bytes, error: str)
 class Queue:
     """All tasks and their index. `now` is always the time of the state.
 
-    `table` and `keeping` are replicated, and so are the values that `Counters` holds. The rest is
-    derived, except where the parts say otherwise.
+    `table`, `keeping` and `retention` are replicated, and so are the values that `Counters` holds.
+    The rest is derived, except where the parts say otherwise.
     """
 
     def __init__(
@@ -171,6 +221,13 @@ class Queue:
         self.index = TaskIndex(tasks, ready_before, periods)
         self.dead = DeadTasks()
         self._add_dead(tasks)
+        self.finished = FinishedTasks(self.table, self.index.periods)
+        self.finished.load(tasks)
+        self.spent = keys.SpentKeys()
+        self.retention: TaskRetention | None = None
+        """None below feature level 12, where finished tasks have no share of the limit."""
+        self.changes = 0
+        """Counts the changes of tasks, until `Machine.take_work`."""
         self.keeping: DeadTaskKeeping | None = None
         """None below feature level 11, where the retention removes dead tasks too."""
         self.limit_bytes = MAX_TASKS_BYTES
@@ -195,6 +252,7 @@ class Queue:
             self.table.put(task.number, task, None)
         self.index.insert(tasks)
         self._add_dead(tasks)
+        self.finished.load(tasks)
 
     def _add_dead(self, tasks: Sequence[Task]) -> None:
         for task in tasks:
@@ -210,6 +268,14 @@ class Queue:
 
     def begin_keeping(self) -> None:
         self.keeping = self.keeping or DeadTaskKeeping(dropped=0)
+
+    def begin_evicting(self) -> None:
+        """Begin the rules of feature level 12.
+
+        An upgraded state does not know whether its retention was written, so its tasks stay until
+        the leader says so (`SetRetention`). A new cluster has nothing to lose meanwhile.
+        """
+        self.retention = self.retention or TaskRetention(is_upper_bound=not self.table)
 
     def end_entry(self) -> None:
         self.flush()
@@ -230,7 +296,24 @@ class Queue:
         )
         if self._has_safe_defaults:
             tasks_bytes -= index.shared_bytes
+        if self.retention is not None:
+            tasks_bytes += self._remains_bytes
         return periods_bytes + tasks_bytes
+
+    @property
+    def finished_bytes(self) -> int:
+        """The part of `footprint_bytes` that finished tasks and their keys take."""
+        return self.finished.size_bytes + self._remains_bytes
+
+    @property
+    def promised_bytes(self) -> int:
+        """The part of `finished_bytes` that no eviction frees, however long it waits."""
+        return self.finished_bytes - (self.finished.successful_bytes if self.may_evict else 0)
+
+    @property
+    def _remains_bytes(self) -> int:
+        """What evicted tasks can leave behind: their keys, and nearly empty blocks."""
+        return self.spent.footprint_bytes + footprint.TABLE_BLOCK_BYTES * self.table.blocks
 
     @property
     def unfinished(self) -> int:
@@ -248,7 +331,10 @@ class Queue:
         ]
         content_bytes = sum(map(footprint.of_new_content, added))
         buckets = self.index.new_buckets(added)
-        return footprint.of_tasks(len(added), len(added), content_bytes, buckets)
+        growth_bytes = footprint.of_tasks(len(added), len(added), content_bytes, buckets)
+        if self.retention is not None:
+            growth_bytes += footprint.TABLE_BLOCK_BYTES * math.ceil(len(added) / BLOCK_SIZE)
+        return growth_bytes
 
     # Commands.
 
@@ -280,6 +366,20 @@ class Queue:
                 return refusal
         pushed, changed = zip(*[self._push_one(new, now) for new in tasks], strict=True)
         return TasksOutcome(pushed, changed)
+
+    def repeat_push(self, push: commands.PushTasks, first: PushedOutcome, then_ms: int) -> Outcome:
+        """Return the answer to a push that was applied at `then_ms`, and is asked for again."""
+        self.flush()
+        existing = {position: (number, state) for position, number, state in first.existing}
+        numbers = count(first.first)
+        tasks = []
+        for position, new in enumerate(push.tasks):
+            if position in existing:
+                number, state = existing[position]
+                tasks.append(self.table.get(number) or _stand_in(number, new, state, then_ms))
+            else:
+                tasks.append(_as_pushed(next(numbers), new, then_ms))
+        return TasksOutcome(tuple(tasks), tuple([it not in existing for it in range(len(tasks))]))
 
     def push_period(self, command: commands.PushPeriod, now: int) -> Outcome:
         outcome = self.push(command, now)
@@ -336,13 +436,15 @@ class Queue:
             if new.key:
                 name = new.queue or DEFAULT_QUEUE, new.key
                 holder = self._holder(*name, now)
-                size_bytes = holder.size_bytes if holder else len(new.payload)
+                size_bytes = holder.size_bytes if isinstance(holder, Task) else len(new.payload)
                 total_bytes += sizes.setdefault(name, size_bytes)
         return total_bytes
 
     def _push_one(self, new: NewTask, now: int) -> tuple[Task, bool]:
         """Add a task unless another holds its key. Return the task, and whether it is new."""
         if new.key and (holder := self._holder(new.queue or DEFAULT_QUEUE, new.key, now)):
+            if isinstance(holder, SpentKey):
+                return _stand_in(holder.number, new, DONE, now), False
             return holder, False
         (task,) = self._add((new,), now)
         if new.key:
@@ -351,29 +453,7 @@ class Queue:
 
     def _add(self, tasks: Sequence[NewTask], now: int) -> list[Task]:
         """Add all tasks. If one raises an exception, nothing has changed."""
-        added: list[Task] = []
-        for number, new in enumerate(tasks, self.last_task + 1):
-            task = Task(
-                number,
-                intern(new.queue or DEFAULT_QUEUE),
-                intern(new.host),
-                new.payload,
-                new.priority,
-                now + new.delay_ms if new.delay_ms else now,
-                0,  # attempt
-                new.max_attempts,
-                new.key,
-                PENDING,
-                "",  # worker
-                0,  # token
-                0,  # lease_expires_ms
-                b"",  # result
-                "",  # error
-                now,
-                now,
-                0,  # finished_ms
-            )
-            added.append(task)
+        added = [_as_pushed(n, new, now) for n, new in enumerate(tasks, self.last_task + 1)]
         for task in added:
             self.index.count(task.queue, RECORD_OVERHEAD_BYTES + len(task.payload))
         self.last_task += len(added)
@@ -385,17 +465,21 @@ class Queue:
         if self._pushed:
             self.table.extend(self._pushed[0].number, self._pushed)
             self.index.add(self._pushed)
+            self.changes += len(self._pushed)
             self._pushed = []
 
-    def _holder(self, queue: str, key: str, now: int) -> Task | None:
-        """Return the task that holds this key, if any."""
+    def _holder(self, queue: str, key: str, now: int) -> keys.Holder | None:
+        """Return what holds this key, if anything."""
         number = self.index.by_key.get((queue, key))
-        if number is None:
-            return None
-        self.flush()
-        task = self.table[number]
-        released = task.is_finished and self.index.retained_from_ms(task) + KEY_MEMORY_MS <= now
-        return None if released else task
+        if number is not None:
+            self.flush()
+            task = self.table[number]
+            if not task.is_finished or self._key_expiry_ms(task) > now:
+                return task
+        return self.spent.find(queue, key, now)
+
+    def _key_expiry_ms(self, finished: Task) -> int:
+        return self.index.retained_from_ms(finished) + KEY_MEMORY_MS
 
     def claim(self, command: commands.ClaimTasks, now: int) -> Outcome:
         """Lease ready tasks. It stops early if the answer gets too large, but not before one."""
@@ -405,7 +489,7 @@ class Queue:
         claimed_bytes = 0
         is_ahead = type(command) is commands.ClaimInSlot
         takes_oldest = self.format3 or command.takes_oldest
-        for taken in range(min(command.limit, MAX_CLAIM_TASKS)):
+        for taken in range(min(command.limit, MAX_CLAIM_TASKS, self.leases_left(command))):
             if takes_oldest:
                 number = oldest_to_claim(among)
             else:
@@ -434,6 +518,20 @@ class Queue:
             if is_alone:
                 break
         return TasksOutcome(tuple(claimed), (True,) * len(claimed))
+
+    def leases_left(self, claim: commands.ClaimTasks) -> int:
+        """Return how many more tasks the reserve for results allows to be leased."""
+        if self.retention is None or claim.queue.startswith(commands.OWN_QUEUE_PREFIX):
+            return MAX_CLAIM_TASKS
+        return most_leases(self.limit_bytes) - self.leases
+
+    @property
+    def leases(self) -> int:
+        """The number of leased tasks, without those of nefia's own queues."""
+        return self.index.everything.count(LEASED)
+
+    def has_ready(self, claim: commands.ClaimTasks) -> bool:
+        return any(self.index.bucket(claim.queue, host).ready for host in claim.hosts)
 
     def is_claimed_alone(self, task: Task) -> bool:
         """Tell whether a worker must hold no other task together with this one.
@@ -474,7 +572,7 @@ class Queue:
         return self._done(late, command, now)
 
     def _done(self, task: Task, command: commands.AckTask, now: int) -> Outcome:
-        if self._has_grown_too_much and command.result != b"null":
+        if self.retention is None and self._has_grown_too_much and command.result != b"null":
             return _NO_ROOM_FOR_TEXT
         outcome = self._finish(task, DONE, now, result=command.result, error="")
         if self.dead.outstanding and (task.queue, task.host) in self.dead.outstanding:
@@ -574,7 +672,8 @@ class Queue:
         if task.key:
             holder = self._holder(task.queue, task.key, now)
             if holder is not None and holder is not task:
-                return Refusal("conflict", f"Task {holder.id} has the key of task {task.id} now.")
+                taken = f"Task {holder.number} has the key of task {task.id} now."
+                return Refusal("conflict", taken)
             self.index.hold_key(task)
         requeued = replace(
             task,
@@ -603,13 +702,20 @@ class Queue:
         return SweepOutcome(len(tasks), affected, cursor)
 
     def remove_matching(self, command: commands.RemoveMatchingTasks, _: int) -> Outcome:
+        """Remove the matching tasks. Spent keys follow the done tasks, and count as such."""
         tasks, cursor = self._matching(command)
         removed = [] if command.dry_run else [task for task in tasks if task.state is not LEASED]
         for task in removed:
             self._remove(task.number)
         if self.keeping and command.state == DEAD and not command.dry_run:
             self.keeping = DeadTaskKeeping(dropped=0)
-        return SweepOutcome(len(tasks), len(removed), cursor)
+        if command.state != DONE or command.host or cursor is not None:
+            return SweepOutcome(len(tasks), len(removed), cursor)
+        if command.dry_run:
+            return SweepOutcome(len(tasks) + self.spent.count(command.queue), 0, None)
+        freed = self.spent.remove_some(command.queue, MAX_SWEPT_TASKS - len(tasks))
+        cursor = str(self.last_task) if self.spent.count(command.queue) else None
+        return SweepOutcome(len(tasks) + freed, len(removed) + freed, cursor)
 
     def _matching(self, command: commands.SweepTasks) -> tuple[list[Task], str | None]:
         """Return the tasks of one step of a sweep, and the cursor if more follow."""
@@ -663,7 +769,32 @@ class Queue:
                 is_done = False
         if self.index.kept and not self._drop_kept():
             is_done = False
+        if self.spent.by_queue and not self.spent.expire(now):
+            is_done = False
         return is_done
+
+    @property
+    def may_evict(self) -> bool:
+        return self.retention is not None and self.retention.is_upper_bound
+
+    @property
+    def spare_from_ms(self) -> float:
+        """The time from which any task can be evicted. It is infinite if none will be."""
+        return self.finished.spare_from_ms if self.may_evict else math.inf
+
+    def evict(self, excess_bytes: int, now: int) -> None:
+        """Remove a bounded number of spare tasks, until that much is free."""
+        wanted_bytes = self.finished_bytes - excess_bytes
+        left = MAX_EVICTIONS
+        for tasks in self.finished.take_spare(now):
+            for task in tasks:
+                if task.key and (expires_ms := self._key_expiry_ms(task)) > now:
+                    self.spent.spend(task, expires_ms)
+                    left -= 1 + len(task.payload) // DIGESTED_BYTES
+            self._drop(tasks)
+            left -= len(tasks) + effort(tasks[-1].size_bytes)  # Only a batch's last can be large.
+            if left <= 0 or self.finished_bytes <= wanted_bytes:
+                return
 
     def has_due_timer(self, now: int) -> bool:
         """Return True if a delay or a lease has ended, which `expire` has yet to handle."""
@@ -678,6 +809,8 @@ class Queue:
         for has_key, timers in self.index.finished.items():
             if len(timers) > most and timer_ms(timers[most]) + self._kept_ms(has_key) <= now:
                 return True
+        if self.spent.is_overdue(MAX_EXPIRIES_PER_APPLY, now):
+            return True
         return len(self.index.timers) > most and timer_ms(self.index.timers[most]) <= now
 
     def expiry_ms_of(self, task: Task) -> int:
@@ -724,6 +857,8 @@ class Queue:
         for has_key, finished in self.index.finished.items():
             if finished:
                 times.append(timer_ms(finished[0]) + self._kept_ms(has_key))
+        if (key_ms := self.spent.next_expiry_ms) is not None:
+            times.append(key_ms)
         return min(times, default=None)
 
     def _lose_lease(self, task: Task, now: int) -> None:
@@ -784,18 +919,31 @@ class Queue:
         return self._change(task, _finished(task, state, now, result, error))
 
     def _remove(self, number: int) -> Task:
-        task = self.table.remove(number)
-        self.index.remove(task)
-        if task.state is DEAD:
-            self.dead.remove(task)
-        self.removed(task)
+        task = self.table[number]
+        if task.is_finished:
+            self.finished.remove(task)
+        self._drop((task,))
         return task
+
+    def _drop(self, tasks: Sequence[Task]) -> None:
+        """Remove tasks that `finished` has forgotten, or has never had."""
+        self.index.remove(tasks)
+        for task in tasks:
+            self.table.remove(task.number)
+            if task.state is DEAD:
+                self.dead.remove(task)
+            self.removed(task)
 
     def _change(self, old: Task, new: Task) -> TasksOutcome:
         self._replace(old, new)
         return TasksOutcome((new,), (True,))
 
     def _replace(self, old: Task, new: Task) -> None:
+        self.changes += 1
+        if old.state not in _UNFINISHED:
+            self.finished.remove(old)
+        if new.state not in _UNFINISHED:
+            self.finished.add(new)
         self.table.put(new.number, new, old)
         self.index.replace(old, new)
         if new.state is DEAD:

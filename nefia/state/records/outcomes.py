@@ -9,7 +9,7 @@ from typing import ClassVar, TypeAlias, TypeVar
 
 from nefia.api.hub.portal import Reason
 from nefia.base.errors import BY_CODE, InvalidArgument, NefiaError
-from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
+from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL, TRIALS_LEVEL
 from nefia.state import limits, validation
 from nefia.state.records.kv import KeyValue
 from nefia.state.records.record import (
@@ -20,7 +20,7 @@ from nefia.state.records.record import (
     Value,
 )
 from nefia.state.records.tunnels import TunnelPeer
-from nefia.state.records.work import Session, Task
+from nefia.state.records.work import Session, Task, TaskState
 from nefia.state.validation import between
 
 _T = TypeVar("_T")
@@ -50,6 +50,28 @@ class LeasesOutcome(Value, frozen=True, tag=13):
     @classmethod
     def of(cls, claimed: TasksOutcome) -> LeasesOutcome:
         return cls(tuple([(task.number, task.token) for task in claimed.tasks]))
+
+
+class PushedOutcome(Value, frozen=True, tag=105):
+    """What the state remembers of a push, from feature level 12 on. A retry supplies the rest."""
+
+    first: int
+    """The number of the first task that was added, or 0. The others follow it."""
+    existing: tuple[tuple[int, int, TaskState], ...]
+    """For each key that was in use: its position in the push, and its task's number and state."""
+
+    @classmethod
+    def of(cls, pushed: TasksOutcome) -> PushedOutcome:
+        if all(pushed.changed):
+            return cls(pushed.tasks[0].number, ())
+        pairs = list(zip(pushed.tasks, pushed.changed, strict=True))
+        first = next((task.number for task, is_added in pairs if is_added), 0)
+        existing = [
+            (position, task.number, task.state)
+            for position, (task, is_added) in enumerate(pairs)
+            if not is_added
+        ]
+        return cls(first, tuple(existing))
 
 
 class ExchangeOutcome(TasksOutcome, frozen=True, tag=14):
@@ -106,6 +128,13 @@ class KvRefusal(Refusal, frozen=True, tag=21):
     }
 
 
+class NoRoomYet(Refusal, frozen=True, tag=106):
+    """An `overloaded` that ends by itself, so that a client may wait. It is never remembered."""
+
+    def to_error(self) -> NefiaError:
+        return BY_CODE[self.code](self.message, hint=self.hints[self.code], is_temporary=True)
+
+
 class KvOutcome(Value, frozen=True, tag=20):
     """The version that a put has stored, or that a delete has removed."""
 
@@ -157,6 +186,7 @@ Outcome: TypeAlias = (
     | KvOutcome
     | KvRefusal
     | LeasesOutcome
+    | PushedOutcome
 )
 
 
@@ -196,6 +226,8 @@ class Request(Value, Record, frozen=True):
                     task.check_times()
 
     def level_of_values(self) -> int:
+        if isinstance(self.outcome, PushedOutcome):
+            return TRIALS_LEVEL
         if isinstance(self.outcome, TunnelOutcome):
             return self.outcome.peer.level_of_values()
         if isinstance(self.outcome, KvOutcome | KvRefusal):
@@ -213,7 +245,7 @@ class Request(Value, Record, frozen=True):
             for task in outcome.tasks:
                 total += len(task.payload) + len(task.result) + len(task.error)
             return total
-        if type(outcome) is KvOutcome:
+        if type(outcome) in (KvOutcome, PushedOutcome):
             return OUTCOME_OVERHEAD_BYTES
         match outcome:
             case SessionOutcome(session):
@@ -226,7 +258,7 @@ class Request(Value, Record, frozen=True):
 
 
 class Slot(Value, Record, frozen=True):
-    """A slot of a worker or of a writer of the store, with its last request (`state.slots`)."""
+    """A slot of a worker, a producer or a writer of the store, with its last request."""
 
     stored = Stored("slot", type_byte=211, level=10, key=("name",), restore=Restore.VOID)
 
@@ -238,7 +270,7 @@ class Slot(Value, Record, frozen=True):
     def check(self) -> None:
         validation.slot(self.name, self.counter)
         self.last.check()
-        if not isinstance(self.last.outcome, KvOutcome | LeasesOutcome | Refusal):
+        if not isinstance(self.last.outcome, KvOutcome | LeasesOutcome | PushedOutcome | Refusal):
             raise InvalidArgument(f'The slot "{self.name}" has no answer of the store or a claim.')
 
     def level_of_values(self) -> int:

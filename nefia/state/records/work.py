@@ -20,6 +20,9 @@ from nefia.state.records.record import (
 )
 from nefia.state.validation import between, sorted_labels
 
+MAX_DIGEST_BYTES = 32
+"""The longest digest in a `SpentKey`."""
+
 
 class Session(Value, Record, frozen=True):
     """An SSH session."""
@@ -233,6 +236,40 @@ class DeadTaskKeeping(Value, Record, frozen=True):
 
     def check(self) -> None:
         between("dropped", self.dropped, 0, limits.MAX_COUNTED)
+
+
+class TaskRetention(Value, Record, frozen=True):
+    """Says that finished tasks get half of the limit. A state has it from feature level 12 on."""
+
+    stored = Stored("task_retention", type_byte=105, level=12, key=(), restore=Restore.KEEP)
+
+    is_upper_bound: bool
+    """True if successful tasks may go before their retention ends (`queue.finished`)."""
+
+    def check(self) -> None:
+        pass
+
+
+class SpentKey(Value, Record, frozen=True, order=True):
+    """The key of a successful task that was evicted (`queue.keys`). It sorts by its expiry."""
+
+    stored = Stored("spent_key", type_byte=106, level=12, key=("name",), restore=Restore.REPLACE)
+
+    expires_ms: int
+    name: str
+    """A digest of the queue and the key, in hex."""
+    queue: str
+    number: int
+    """The task's number."""
+    content: bytes
+    """A digest of the task's host, followed by one of its payload."""
+
+    def check(self) -> None:
+        between("expires_ms", self.expires_ms, 0, limits.MAX_TIME_MS)
+        validation.not_empty("name", self.name, MAX_DIGEST_BYTES)
+        validation.not_empty("queue", self.queue)
+        between("number", self.number, 1, limits.MAX_COUNTED)
+        validation.at_most("content", len(self.content), MAX_DIGEST_BYTES)
 
 
 @frozen

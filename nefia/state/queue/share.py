@@ -1,0 +1,93 @@
+"""Holds the finished tasks and their keys to half of the state's limit, from feature level 12 on.
+
+Each entry begins by evicting spare tasks (`finished`) if the finished ones take more than that
+half, or if the whole state is three quarters full. So a backlog can take the room of old tasks, and
+no warning says that they fill the state.
+
+What is left may still exceed the half: results of the last minute, keys, failed tasks, or all that
+a written `task_retention` keeps. New tasks would only add to it, so the entry's pushes are refused.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+
+from nefia.base.text import format_size
+from nefia.state import footprint, limits
+from nefia.state.queue.tasks import MAX_EVICTIONS, Queue
+from nefia.state.records import NoRoomYet, Refusal
+
+SLACK_DIVISOR = 256
+"""An eviction frees this part of the half more than it has to, so that few entries need one."""
+
+
+def share_bytes(queue: Queue) -> int:
+    return min(queue.limit_bytes, limits.MAX_TASKS_BYTES) // 2
+
+
+def _beyond_share_bytes(queue: Queue) -> int:
+    too_many = queue.finished.count - limits.MAX_FINISHED_TASKS
+    return max(queue.finished_bytes - share_bytes(queue), too_many * footprint.DONE_BYTES)
+
+
+def _excess_bytes(queue: Queue, used_bytes: int) -> int:
+    """Return how much an eviction should free. `used_bytes` is the size of the whole state."""
+    return max(_beyond_share_bytes(queue), used_bytes - queue.limit_bytes * 3 // 4)
+
+
+def make_room(queue: Queue, used_bytes: int, now: int) -> None:
+    excess_bytes = _excess_bytes(queue, used_bytes)
+    if excess_bytes > 0 and queue.spare_from_ms <= now:
+        queue.evict(excess_bytes + share_bytes(queue) // SLACK_DIVISOR, now)
+
+
+def next_eviction_ms(queue: Queue, used_bytes: int) -> int | None:
+    """Return the time from which `make_room` has work to do, if it will have any."""
+    if _excess_bytes(queue, used_bytes) <= 0 or queue.spare_from_ms == math.inf:
+        return None
+    return int(queue.spare_from_ms)
+
+
+def has_backlog(queue: Queue, used_bytes: int, now: int) -> bool:
+    """Tell whether there may be more to evict than one entry can."""
+    is_much = _excess_bytes(queue, used_bytes) > MAX_EVICTIONS * footprint.DONE_BYTES
+    return is_much and queue.spare_from_ms <= now and queue.finished.has_spare(MAX_EVICTIONS, now)
+
+
+def is_used_up(queue: Queue, now: int) -> bool:
+    """Tell whether the finished tasks exceed their half, and none of them can go."""
+    return _beyond_share_bytes(queue) > 0 and queue.spare_from_ms > now
+
+
+def largest_queue(queue: Queue) -> str:
+    """Return the name of the queue whose finished tasks and keys take the most, or ""."""
+    sizes = Counter(queue.finished.bytes_by_queue())
+    for name, keys in queue.spent.by_queue.items():
+        sizes[name] += keys * footprint.SPENT_KEY_BYTES
+    return max(sorted(sizes), key=sizes.__getitem__, default="")
+
+
+def refusal(queue: Queue) -> Refusal:
+    """Return the answer to a push while the half is used up."""
+    fact = (
+        f"Finished tasks and their keys take {format_size(queue.finished_bytes)}, which is all "
+        f"that they may have of a state_limit of {format_size(queue.limit_bytes)}. The queue "
+        f'"{largest_queue(queue)}" has the most.'
+    )
+    if queue.spare_from_ms < math.inf and queue.promised_bytes <= share_bytes(queue):
+        return NoRoomYet(
+            "overloaded",
+            f"{fact} A result stays for a minute, so there will be room within that time. "
+            "To go faster, return smaller results or raise state_limit.",
+        )
+    if queue.may_evict:
+        keys = format_size(queue.spent.footprint_bytes)
+        cause = f"Tasks that have not succeeded stay for a day, and so do keys, which take {keys}."
+    else:
+        cause = "They stay for the task_retention in nefia.yaml, which you can shorten or delete."
+    return Refusal(
+        "overloaded",
+        f"{fact} {cause} To make room, raise state_limit, or run nefia queue remove --queue NAME "
+        "--state done, or the same for dead or cancelled.",
+    )
