@@ -9,12 +9,12 @@ import pytest
 import trio
 
 from nefia.base.clock import TrioNodeClock
-from nefia.base.errors import Conflict, NefiaError, NoLeader, ServiceFailed
+from nefia.base.errors import Conflict, NoLeader, ServiceFailed
 from nefia.config.schema.services import CommandConfig, WireguardConfig
 from nefia.hub import feature, service
 from nefia.hub.access import events, tables
 from nefia.hub.access.kernel_check import KernelCheck
-from nefia.hub.actions import peer_import, together
+from nefia.hub.actions import peer_import
 from nefia.hub.dns import dnsmasq
 from nefia.hub.dns import service as dns_service
 from nefia.hub.peers.admission import PeerRegistry
@@ -22,7 +22,7 @@ from nefia.hub.peers.replicated_state import registry_of
 from nefia.hub.people import claim_mapping
 from nefia.hub.tunnel_changes import TunnelChanges
 from nefia.state.commands import AddTunnelPeer, AddTunnelPeerV4
-from nefia.state.records import Denial, TimeOutcome, TunnelAccess
+from nefia.state.records import TunnelAccess
 from tests.state.dying import at_level
 from tests.state.peers import key
 
@@ -137,33 +137,6 @@ def test_an_import_leaves_out_a_peer_that_collides_with_an_earlier_one():
     _, accepted, refusals = peer_import._try([first, second], directory)
     assert accepted == [first]
     assert "10.77.0.2/32" in refusals[key("b")]
-
-
-class TestBesideAnOlderMember:
-    @pytest.fixture
-    def hubs(self):
-        hubs = Mock(record=AsyncMock())
-        hubs.context.commit = AsyncMock(return_value=TimeOutcome())
-        return hubs
-
-    @pytest.mark.parametrize(
-        ("events", "is_repeat", "told"),
-        [(["changed"], False, ["opened", "changed"]), ([], False, []), (["changed"], True, [])],
-    )
-    async def test_a_change_is_told_once(self, hubs, events, is_repeat, told):
-        hubs.node.machine.remembers.return_value = is_repeat
-        plan = SimpleNamespace(events=events, openings=["opened"], steps=["step"])
-        await together.Attempt(hubs, "id")._commit_step_by_step(plan)
-        hubs.context.commit.assert_awaited_once_with("step", "id")
-        assert [each.args[0] for each in hubs.record.await_args_list] == told
-
-    @pytest.mark.parametrize("refusal", [Conflict("it is taken"), Denial("signed_out")])
-    async def test_a_refused_part_ends_the_change(self, hubs, refusal):
-        hubs.node.replica.change_all = AsyncMock(return_value=[TimeOutcome(), refusal])
-        with pytest.raises(NefiaError):
-            await together._commit_gains_first(hubs, ["a", "b", "c"], ["changed"], "id")
-        hubs.context.commit.assert_not_awaited()
-        hubs.record.assert_not_awaited()
 
 
 async def test_the_files_of_dnsmasq_are_for_its_installed_version(monkeypatch):

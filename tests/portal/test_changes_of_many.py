@@ -8,7 +8,6 @@ import pytest
 
 from nefia.base.errors import Conflict, OutcomeUnknown, ServiceFailed
 from nefia.hub.actions import regrouping
-from nefia.node.replication.replica import Replica
 from tests.portal.payroll_office import *  # noqa: F403
 from tests.portal.payroll_office import (
     employ,
@@ -80,29 +79,6 @@ async def test_the_first_commit_has_all_and_the_next_leader_gives_its_answer(
 
     assert answer in (await admin.press(in_doubt, "Try again")).text
     assert await outcome(web) == after_crash
-
-
-@pytest.mark.parametrize("commits", [1, 2, 3])
-@pytest.mark.parametrize("prepare", [moving, assigning, inviting])
-async def test_beside_an_older_member_a_repeat_finishes_the_change(
-    web, admin, monkeypatch, prepare, commits
-):
-    monkeypatch.setattr(Replica, "feature_level", 10)
-    page, button, _ = await prepare(web, admin)
-    crash_after(web, monkeypatch, commits)
-
-    page = await admin.press(await admin.press(page, button), "Try again")
-    if page.named("button", button):  # It asks about what is left.
-        page = await admin.press(page, button)
-
-    assert page.status == 200
-    assert not page.named("button", button)
-    assert any("payroll" in each for each in await history(web))
-    people, invitations, _ = await outcome(web)
-    in_finance = {each["name"]: each["devices"] for each in people if each["group"] == "finance"}
-    expected = {moving: {"Ann": 1, "Ben": 1}, assigning: {"Ivy": 2}}
-    assert in_finance == expected.get(prepare, dict.fromkeys(("Xia", "Yan", "Zoe"), 0))
-    assert len(links_in(page)) == len(invitations)
 
 
 async def test_a_reload_shows_the_same_links_after_one_was_used(web, admin):

@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from nefia.base.errors import Conflict, NewerFormat, NotFound
-from nefia.node.replication.replica import Replica
+from nefia.base.errors import Conflict, NotFound
 from nefia.state.records import MAX_FORMER_NAMES
 from tests.hub.actions.office import refused
 from tests.hub.actions.restoring import access, restore, save
@@ -157,11 +156,3 @@ async def test_no_former_name_is_dropped_to_make_room(web, admin):
         await web.office.ask("person_rename", who="Ivy", name=f"Ivy {number}")
     with refused("often_renamed"):
         await web.office.ask("person_rename", who="Ivy", name="Eve")
-
-
-async def test_beside_an_older_member_nobody_is_renamed_or_deleted(web, admin, monkeypatch):
-    monkeypatch.setattr(Replica, "feature_level", 10)
-    with pytest.raises(NewerFormat, match="cannot rename or delete"):
-        await web.office.ask("person_rename", who="Ivy", name="Eve")
-    with pytest.raises(NewerFormat):
-        await web.office.ask("person_delete", who="Ivy")

@@ -118,7 +118,6 @@ class Assigning:
         self, asked: PersonAssign, peer: KnownPeer, person: Person | None, directory: PeerDirectory
     ) -> AssignDevice:
         hubs = self._hubs
-        level = hubs.node.replica.feature_level
         if person and person.identity != peer.identity:
             record = directory.records[peer.public_key]
             roster = Roster.of(hubs)
@@ -130,11 +129,8 @@ class Assigning:
             copies_nothing=True,
             drops_group=asked.drop_group,
         )
-        now = hubs.now()
-        command = await hubs.in_thread(
-            lambda: handover.settling_key(plain, asked, peer, directory, now, level)
-        )
-        return without_stale_owner(command, peer, person, level)
+        command = await hubs.in_thread(lambda: handover.settling_key(plain, asked, peer, directory))
+        return without_stale_owner(command, peer, person)
 
     @performs(api.PersonUnassigned)
     async def person_unassigned(self, request: api.PersonUnassigned) -> api.Suggestions:
@@ -176,12 +172,11 @@ class Assigning:
         """`by` is the hash of the administrator's sign-in, or "" on the command line."""
         if not request.dry_run and (first := attempt.first_answer(api.Assigned)):
             return replace(first, in_effect=await self._hubs.sync_all())
-        level = self._hubs.node.replica.feature_level
         roster = Roster.of(self._hubs)
         sighted = self._hubs.node.machine.tunnels.sightings.records
 
         def plan_rows() -> list[Row]:
-            planner = Planner(directory, roster, require_allowed, level, sighted)
+            planner = Planner(directory, roster, require_allowed, sighted)
             return planner.plan(request.assignments)
 
         rows = await self._hubs.in_thread(plan_rows)

@@ -18,7 +18,7 @@ from nefia.admin.actions.action import performs
 from nefia.api.hub import people as api
 from nefia.api.hub.access_answers import Regroupings
 from nefia.api.hub.portal import refusal
-from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, NewerFormat
+from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError
 from nefia.base.text import listed
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.actions.gate import Gate
@@ -213,12 +213,6 @@ class PersonAdmin:
     async def _decide(
         self, asked: api.Who, command: ChangePerson, attempt: Attempt
     ) -> api.PersonDetail:
-        if self._node.replica.feature_level < command.needed_level:
-            raise NewerFormat(
-                "a member runs nefia 0.9 or older, which cannot rename or delete a person",
-                changed=False,
-                hint="upgrade all members",
-            )
         if command.deletes:
             self._require_present_issuer(command)
             await self._require_none_left(command.identity)

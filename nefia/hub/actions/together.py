@@ -16,11 +16,9 @@ import msgspec
 from attrs import frozen
 
 from nefia.api.action import Request
-from nefia.api.history import AccessOpened, Happening
+from nefia.api.history import Happening
 from nefia.api.hub.access_answers import Regroupings
 from nefia.api.hub.portal import refusal
-from nefia.base.caller import caller_key
-from nefia.base.errors import NefiaError
 from nefia.hub.actions.regrouping import GroupChange, Move, findings_of
 from nefia.hub.hubs import Hubs
 from nefia.hub.people.comparison import group_of
@@ -109,7 +107,6 @@ class Attempt:
     request_id: str = ""
     asked: str = ""
     """A digest of the request, so that its id cannot be used for another."""
-    is_form: bool = False
 
     @classmethod
     def of(cls, hubs: Hubs, request: Request[Any]) -> Attempt:
@@ -127,28 +124,19 @@ class Attempt:
         since a last day becomes a duration.
         """
         request_id = request.request_id and f"portal {grant.id} {request.request_id}"
-        return cls(hubs, request_id, request.action, is_form=True)
+        return cls(hubs, request_id, request.action)
 
     @property
     def is_repeat(self) -> bool:
         return self.hubs.node.machine.remembers(self.request_id)
 
-    @property
-    def _has_one_entry(self) -> bool:
-        return self.hubs.node.replica.feature_level >= ChangeTogether.level
-
     def first_answer(self, kind: type[T]) -> T | None:
         """Return the answer that an earlier attempt has committed, if there is one."""
-        if not self._has_one_entry:
-            return None
         outcome = self.hubs.node.machine.first_outcome(self.request_id, ChangeTogether(self.asked))
         return None if outcome is None else _answer_in(outcome, kind)
 
     async def commit(self, plan: Plan, answer: T) -> T:
         """Make the change, and return `answer`. A repeat changes nothing, and gets the first."""
-        if not self._has_one_entry:
-            await self._commit_step_by_step(plan)
-            return answer
         happenings = [*plan.events, *plan.openings] if plan.events else []
         events = tuple(map(self.hubs.node.history.command_for, happenings[-MAX_EVENTS:]))
         command = ChangeTogether(self.asked, tuple(plan.steps), events, msgspec.json.encode(answer))
@@ -159,27 +147,6 @@ class Attempt:
             for each in happenings:
                 self.hubs.log(each)
         return first
-
-    async def _commit_step_by_step(self, plan: Plan) -> None:
-        """A member of 0.9 or older knows no `ChangeTogether`. A repeat finishes what is left.
-
-        The gains come first, since one that is told in vain does less harm than one never told.
-        """
-        is_repeat = self.is_repeat
-        if is_repeat and self.is_form:
-            return
-        if plan.events and not is_repeat:
-            for each in plan.openings:
-                await self.hubs.record(each)
-        for done, step in enumerate(plan.steps):
-            request_id = self.request_id if step is plan.steps[-1] else ""
-            try:
-                _unless_denied(await self.hubs.context.commit(step, request_id))
-            except NefiaError as error:
-                raise error.with_unknown_outcome() if done else error from None
-        if not is_repeat:
-            for each in plan.events:
-                await self.hubs.record(each)
 
 
 async def commit_with_history(
@@ -194,32 +161,11 @@ async def commit_with_history(
     """
     if hubs.node.machine.remembers(request_id):
         history = ()
-    if hubs.node.replica.feature_level < ChangeWithHistory.level:
-        return await _commit_gains_first(hubs, changes, history, request_id)
     events = tuple(map(hubs.node.history.command_for, history[-MAX_EVENTS:]))
     outcome = await hubs.context.commit(ChangeWithHistory(tuple(changes), events), request_id)
     _unless_denied(outcome)
     for each in history:
         hubs.log(each)
-    return outcome
-
-
-async def _commit_gains_first(
-    hubs: Hubs, changes: Sequence[ChangeOfAccess], history: Sequence[Happening], request_id: str
-) -> Outcome:
-    """A member of 0.9 knows no `ChangeWithHistory`."""
-    for each in history:
-        if isinstance(each, AccessOpened):
-            await hubs.record(each)
-    for result in await hubs.node.replica.change_all(changes[:-1], caller_key()):
-        if isinstance(result, NefiaError):
-            raise result
-        _unless_denied(result)
-    outcome = await hubs.context.commit(changes[-1], request_id)
-    _unless_denied(outcome)
-    for each in history:
-        if not isinstance(each, AccessOpened):
-            await hubs.record(each)
     return outcome
 
 

@@ -19,7 +19,6 @@ from msgspec.structs import replace
 from nefia.api.hub import assignments as api
 from nefia.api.hub.portal import refusal
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound, Permission
-from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.config.tunnel.peer_names import composed
 from nefia.hub.peers.known_peer import FILE, KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory
@@ -47,8 +46,6 @@ class Planner:
     roster: Roster
     require_allowed: Callable[[KnownPeer], None]
     """Raises a refusal for a peer that the asker may not give away."""
-    level: int
-    """The feature level in force."""
     sighted: Container[tuple[str, str]]
     """The tunnel and the key of each peer that has been in use."""
     _keys: set[str] = field(init=False, factory=set)
@@ -137,8 +134,8 @@ class Planner:
             is_same_human=is_owner and peer.identity == Identity.local(peer.name),
             drops_group=asked.drop_group,
         )
-        command = settling_key(command, asked, peer, self.directory, self.roster.now, self.level)
-        return without_stale_owner(command, peer, person, self.level)
+        command = settling_key(command, asked, peer, self.directory)
+        return without_stale_owner(command, peer, person)
 
     def _person(self, who: str) -> tuple[Person, bool]:
         """Return a person, and whether they have to be added."""
@@ -173,7 +170,7 @@ def rights_after(
 
 
 def without_stale_owner(
-    command: AssignDevice, peer: KnownPeer, person: Person | None, level: int
+    command: AssignDevice, peer: KnownPeer, person: Person | None
 ) -> AssignDevice:
     """Let a device that leaves its user lose its owner label, unless that names the new one."""
     is_certain = not command.only_leavers_key or peer.state is PeerState.EXPIRED
@@ -181,7 +178,7 @@ def without_stale_owner(
     leaves_user = peer.identity != command.identity if peer.identity else ends_key
     names_new_person = person is not None and peer.owner.casefold() == person.name.casefold()
     is_stale = leaves_user and bool(peer.owner) and not names_new_person
-    return replace(command, drops_owner=is_stale and level >= SAFE_DEFAULTS_LEVEL)
+    return replace(command, drops_owner=is_stale)
 
 
 def _text(error: NefiaError) -> str:

@@ -25,8 +25,6 @@ async def follow(node: Node, clock: NodeClock) -> None:
 
 
 async def record(node: Node, tunnels: dict[str, Tunnel]) -> None:
-    if node.replica.feature_level < RecordClaimMapping.level:
-        return
     if not any(each.is_up for each in tunnels.values()):
         return
     mapping = ClaimMapping(tuple(sorted(name for name in tunnels if _maps_claims(tunnels[name]))))

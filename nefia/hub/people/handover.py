@@ -22,7 +22,6 @@ from nefia.api.hub.assignments import Assignment
 from nefia.api.hub.people import PersonAssign
 from nefia.api.hub.tunnels import Handover
 from nefia.base.errors import Conflict, InvalidArgument
-from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.lost_keys import is_placeholder, new_ended_key, unknown_preshared_key
 from nefia.hub.peers.peer_directory import PeerDirectory
@@ -37,8 +36,6 @@ def settling_key(
     asked: PersonAssign | Assignment,
     peer: KnownPeer,
     directory: PeerDirectory,
-    now: int,
-    level: int,
 ) -> AssignDevice:
     """Return the command with what becomes of the peer's key. Call it in a thread."""
     if asked.keep_key and asked.end_key:
@@ -47,15 +44,8 @@ def settling_key(
         return command
     if asked.end_key:
         return _ending_key(command, peer, directory)
-    if level >= SAFE_DEFAULTS_LEVEL:
-        # The state decides, since the person may be suspended just before this commits.
-        return replace(_ending_key(command, peer, directory), only_leavers_key=True)
-    is_leaver = rule.leaves_inactive(
-        peer.identity, command.identity, directory.registry.people, now
-    )
-    if is_leaver or _is_inactive(command, peer, directory, now):
-        return _ending_key(command, peer, directory)
-    return command
+    # The state decides, since the person may be suspended just before this commits.
+    return replace(_ending_key(command, peer, directory), only_leavers_key=True)
 
 
 def _is_inactive(

@@ -9,6 +9,7 @@ from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -29,7 +30,6 @@ from nefia.hub.link.shared_files import SharedFiles
 from nefia.hub.peers.replicated_state import ReplicaTunnelStore
 from nefia.hub.vault import Vault
 from nefia.node.node import Node
-from nefia.node.replication.replica import Replica
 from nefia.state.commands import AddTunnelPeerV4, SetAccess
 from nefia.state.records import Identity
 from tests.node.cluster import Cluster
@@ -87,7 +87,7 @@ def store_as_0_9(patch: pytest.MonkeyPatch) -> None:
         bare = [SetAccess(it.service, it.policy, it.replaces, it.asked, it.by) for it in commands]
         return await commit_with_history(hubs, bare, *more)
 
-    patch.setattr(Replica, "feature_level", 10)
+    patch.setattr("nefia.hub.people.claim_mapping.record", AsyncMock())
     patch.setattr("nefia.hub.actions.rule_admin.commit_with_history", commit)
 
 

@@ -10,7 +10,6 @@ import pytest
 from nefia.base.errors import Conflict, NoLeader
 from nefia.hub.actions import peer_import
 from nefia.node.history import EventRecorder
-from nefia.node.replication.replica import Replica
 from tests.hub.actions.office import ISSUER, new_key
 from tests.hub.actions.payroll_policy import POLICY
 from tests.hub.actions.restoring import without_kernel  # noqa: F401
@@ -77,14 +76,6 @@ async def test_the_history_needs_no_later_entry(payroll, monkeypatch, change, ex
     told = (await details(payroll))[before:]
     for text in expected:
         assert sum(text in each for each in told) == 1, told
-
-
-async def test_a_repeat_across_the_upgrade_records_nothing(payroll):
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Replica, "feature_level", 10)
-        await set_group(payroll)
-    await set_group(payroll)
-    assert sum(CHANGED in each for each in await details(payroll)) == 1
 
 
 async def test_a_refused_change_records_nothing(payroll):

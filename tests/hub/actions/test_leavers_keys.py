@@ -8,7 +8,6 @@ import trio
 from nefia.admin.actions.context import Context
 from nefia.base.errors import Conflict, InvalidArgument
 from nefia.hub.peers.lost_keys import is_ended_key
-from nefia.node.replication.replica import Replica
 from nefia.state.commands import AssignDevice, ChangePerson
 from nefia.state.records import Identity
 from tests.hub.actions.office import new_key
@@ -55,9 +54,7 @@ every_door = pytest.mark.parametrize(
 
 
 @every_door
-@pytest.mark.parametrize("level", [10, 11])
-async def test_a_suspended_persons_key_ends(office, monkeypatch, door, level):
-    monkeypatch.setattr(Replica, "feature_level", level)
+async def test_a_suspended_persons_key_ends(office, door):
     key = await with_laptop(office)
     await office.ask("person_suspend", who="Lea")
 
@@ -68,9 +65,7 @@ async def test_a_suspended_persons_key_ends(office, monkeypatch, door, level):
 
 
 @every_door
-@pytest.mark.parametrize("level", [10, 11])
-async def test_a_laptop_that_is_handed_on_before_its_owner_leaves(office, monkeypatch, door, level):
-    monkeypatch.setattr(Replica, "feature_level", level)
+async def test_a_laptop_that_is_handed_on_before_its_owner_leaves(office, door):
     key = await with_laptop(office)
 
     with pytest.raises(Conflict, match="Lea may have a copy"):
@@ -118,9 +113,7 @@ async def let_in_again(office):
 
 @every_door
 @pytest.mark.parametrize("shut_out", [expire, disable])
-@pytest.mark.parametrize("level", [10, 11])
-async def test_an_inactive_devices_key_ends(office, monkeypatch, door, shut_out, level):
-    monkeypatch.setattr(Replica, "feature_level", level)
+async def test_an_inactive_devices_key_ends(office, door, shut_out):
     key = await with_laptop(office)
     await shut_out(office)
 
@@ -145,9 +138,7 @@ async def test_an_inactive_devices_key_stays_if_that_is_asked(office, shut_out):
 
 
 @pytest.mark.parametrize("door", [assign, assign_many, assign_in_portal, assign_many_in_portal])
-@pytest.mark.parametrize("level", [10, 11])
-async def test_a_device_of_nobody_loses_its_key_if_it_has_expired(office, monkeypatch, door, level):
-    monkeypatch.setattr(Replica, "feature_level", level)
+async def test_a_device_of_nobody_loses_its_key_if_it_has_expired(office, door):
     key = await with_laptop(office)
     await unassign(office, keep_key=True)
     await expire(office)
