@@ -79,6 +79,7 @@ config.add_command(config_history.diff)
 @pass_setup
 def check(setup: Setup, file: str | None) -> None:
     """Validate nefia.yaml, or FILE, as the daemon does when it starts, and against this machine."""
+    from nefia.cli.hub.undone_peers import notes_on_undone_peers
     from nefia.cli.reload_order import require_standbys_first
     from nefia.config.files.reading import collect
     from nefia.config.kinds import advice
@@ -103,6 +104,7 @@ def check(setup: Setup, file: str | None) -> None:
         notes.append(f"A push from here would be refused: {error.message}.")
     notes += notes_before_upgrade(setup, config)
     warnings = [*check_scripts.warnings(config)]
+    notes += notes_on_undone_peers(setup, config)
     verdict = "is valid, but a check cannot work" if warnings else "is correct"
     stop_ms = round(sum(map(planned_stop_seconds, config.services)) * 1000)
     found = {"file": config.path, "notes": [*warnings, *notes], "stop_timeout_ms": stop_ms}
