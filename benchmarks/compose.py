@@ -32,7 +32,7 @@ PLAIN_PORT = PORT + 1
 SERVE = "trap exit TERM; echo $RANDOM$RANDOM > /www/index.html; httpd -f -h /www & wait"
 PROJECT = 'services: {web: {image: web, command: serve, restart: always, ports: ["%d:80"]}}\n'
 ADDRESS = f"  - {{name: vip, kind: address, address: {VIRTUAL_IP}/24}}\n"
-SHOP = "  - {name: shop, kind: compose, file: /srv/shop/compose.yaml}\n"
+SHOP = "  - {name: shop, kind: compose, accept_local_data: [], file: /srv/shop/compose.yaml}\n"
 PLAIN = "docker compose -f /srv/plain/compose.yaml"
 WATCHERS = ("nefia.service", "nefia-guard.service", "docker.service", "containerd.service")
 

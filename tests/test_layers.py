@@ -164,6 +164,7 @@ OPENSSL_WRAPPER = "nefia.tls.openssl"
 
 
 HOMES = {
+    "nefia.migrations.carried_over": "nefia.config",
     "nefia.migrations.entries_format3": "nefia.state",
     "nefia.migrations.former_hooks": "nefia.config",
     "nefia.migrations.log_format3": "nefia.storage",

@@ -323,7 +323,7 @@ def _require_replaceable(file: Path) -> None:
 
 
 def _manifest_of(config: Config) -> Manifest:
-    from nefia.config import carried_over
+    from nefia.migrations import carried_over
     from nefia.storage.backup.archive import Manifest
 
     cluster = config.cluster

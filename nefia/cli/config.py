@@ -84,7 +84,6 @@ def check(setup: Setup, file: str | None) -> None:
     from nefia.config.files.reading import collect
     from nefia.config.kinds import advice
     from nefia.config.queue_worker import describe_stops, planned_stop_seconds
-    from nefia.config.upgrade_steps import steps_before_upgrade
     from nefia.config.validation import check_scripts, cluster
 
     if file is not None:
@@ -97,7 +96,6 @@ def check(setup: Setup, file: str | None) -> None:
     _require_reloadable(setup, config)
     require_standbys_first(setup, config)
     notes = [*lacks, *_lacking(config), *cluster.advice(config), *advice(config)]
-    notes += steps_before_upgrade(config)
     try:
         collect(config)
     except NefiaError as error:

@@ -25,8 +25,8 @@ def show_left_behind(setup: Setup, config: Config, bundle: bytes) -> None:
     if not new:
         return
     old = _installed_openid(config)
-    if not old or _preview_of(new, config) != _preview_of(old, config):
-        _show_people(setup, _preview_of(new, config))
+    if not old or _preview_of(new) != _preview_of(old):
+        _show_people(setup, _preview_of(new))
     if not old or _lifetime_of(new).ms != _lifetime_of(old).ms:
         _show_devices(setup, _lifetime_of(new))
 
@@ -64,11 +64,9 @@ def _show_devices(setup: Setup, lifetime: Duration) -> None:
         )
 
 
-def _preview_of(openid: dict[str, Any], config: Config) -> ProviderPreview:
+def _preview_of(openid: dict[str, Any]) -> ProviderPreview:
     """Return the settings that decide who is left behind."""
-    from nefia.config.kinds import rechecks_by_default
-
-    rechecks = bool(openid.get("recheck", rechecks_by_default(config)))
+    rechecks = bool(openid.get("recheck", True))
     return ProviderPreview(openid["issuer"], openid["client_id"], rechecks)
 
 

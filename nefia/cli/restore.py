@@ -491,10 +491,10 @@ def _install(
     """
     import trio
 
-    from nefia.config import carried_over
     from nefia.config.loader import load_unchecked
     from nefia.config.privacy import OWNER_AND_GROUP, keep_private
     from nefia.daemon.runtime import make_state_dir
+    from nefia.migrations import carried_over
     from nefia.storage.backup.archive import ArchivedFile
 
     journal = Path(backup.manifest.config).with_name(JOURNAL)

@@ -14,14 +14,13 @@ from typing import assert_never
 
 from attrs import field, frozen
 
-from nefia.api.remarks.remark import KeyMissing
+from nefia.api.remarks.remark import MachineFault
 from nefia.config import units
-from nefia.config.confinement import check_changed_commands, compared_confinement, undeclared_data
 from nefia.config.queue_worker import undeclared_workers
 from nefia.config.schema.compose import ComposeConfig
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.reactor import ReactorConfig
-from nefia.config.schema.service_base import Origin, ServiceBase
+from nefia.config.schema.service_base import ServiceBase
 from nefia.config.schema.services import (
     CONNTRACK_PROGRAMS,
     AddressConfig,
@@ -43,7 +42,7 @@ from nefia.config.validation import (
     wireguard,
 )
 from nefia.config.validation.findings import Check
-from nefia.config.validation.unfenced import check_starts, unfenced_starts
+from nefia.config.validation.unfenced import check_starts
 
 
 @frozen(kw_only=True)
@@ -59,14 +58,10 @@ class ConfigKind:
     """The checks of files and programs, which a witness does not need."""
     advice: Callable[[Config], Iterable[str]] = lambda config: ()
     """Yields notes on settings that are valid but rarely intended."""
-    needed_here: Callable[[Sequence[ServiceConfig]], Iterable[KeyMissing]] = lambda services: ()
-    """Yields a fault for each key that it lacks, and that a fact of this machine calls for.
-    Commands refuse that (`services.machine_faults`), unless the service is carried over."""
+    machine_faults: Callable[[Sequence[ServiceConfig]], Iterable[MachineFault]] = lambda _: ()
+    """Yields the facts of this machine under which it would do harm, given all services."""
     token_file: Path | None = None
     """The file whose deleted tokens a rollback must not bring back."""
-    missing_keys: Callable[[], Iterable[KeyMissing]] = tuple
-    """Yields a fault for each key that it needs and lacks. Only a service that lacks one at the
-    upgrade is carried over (`config.carried_over`)."""
     compared_as: Mapping[str, object] = field(factory=dict)
     """Values that replace or join its own in the search for drift, by key. A changed default must
     compare equal to the former one, or a rolling upgrade would show drift."""
@@ -117,10 +112,8 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
     match service:
         case CommandConfig():
             return ConfigKind(
-                checks=(services.check_commands, check_changed_commands),
+                checks=(services.check_commands,),
                 advice=services.advice_on_homes,
-                missing_keys=partial(undeclared_data, service),
-                compared_as=compared_confinement(service),
                 code_files=partial(services.code_files, service),
             )
         case HookConfig():
@@ -149,16 +142,15 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
         case SystemdConfig():
             return ConfigKind(
                 checks=(services.check_units,),
-                host_checks=(services.check_container,),
-                needed_here=lambda _: unit_data.undeclared(service),
+                host_checks=(services.check_container, unit_data.check_declared),
                 code_files=partial(units.files_of, service.unit),
                 may_mount=True,
             )
         case ComposeConfig():
             return ConfigKind(
-                host_checks=(compose.check_host,),
+                host_checks=(compose.check_host, compose.check_declared),
+                compared_as={"accept_local_data": service.declared.accept_local_data},
                 advice=compose.advice,
-                missing_keys=partial(compose.missing_keys, service),
                 with_named_files=partial(compose.with_named_files, service),
                 compared_files=partial(compose.compared_files, service),
                 root_only_files={"file": tuple(map(Path, service.own_files))},
@@ -172,7 +164,7 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
                 checks=(reactor.check_single_reactor, reactor.check_rules),
                 host_checks=(reactor.check_reactor_files,),
                 advice=reactor.advice,
-                needed_here=partial(public_addresses.of_reactor, service),
+                machine_faults=partial(public_addresses.of_reactor, service),
                 token_file=service.token_file,
                 command_lines=partial(reactor.command_lines, service),
                 code_files=partial(reactor.code_files, service),
@@ -180,7 +172,6 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
         case PortalConfig():
             return ConfigKind(
                 checks=(portal.check_portal,),
-                missing_keys=partial(portal.undecided_recheck, service),
                 compared_as=portal.compared_recheck(service),
                 problems=partial(portal.problems, service),
             )
@@ -202,22 +193,10 @@ def problems(configs: Iterable[ServiceConfig]) -> list[str]:
     return [each for service in configs for each in kind_of(service).problems()]
 
 
-def needed_here(configs: Sequence[ServiceConfig]) -> Iterator[KeyMissing]:
-    """Yield the faults for which commands refuse these services on this machine. Blocks."""
+def faults_here(configs: Sequence[ServiceConfig]) -> Iterator[MachineFault]:
+    """Yield the `machine_faults` of these services. Blocks."""
     for service in configs:
-        if service.origin is not Origin.CARRIED_OVER:
-            yield from kind_of(service).needed_here(configs)
-
-
-def missing_keys(configs: Iterable[ServiceConfig]) -> list[KeyMissing]:
-    """Return a fault for each key that a service needs and lacks. Blocks."""
-    services = [*configs]
-    found: list[KeyMissing] = []
-    for service in services:
-        found += unfenced_starts(service)
-        found += kind_of(service).missing_keys()
-        found += kind_of(service).needed_here(services)
-    return found
+        yield from kind_of(service).machine_faults(configs)
 
 
 def advice(config: Config) -> Iterator[str]:
@@ -225,12 +204,6 @@ def advice(config: Config) -> Iterator[str]:
     for advise in dict.fromkeys(kind_of(each).advice for each in config.services):
         yield from advise(config)
     yield from undeclared_workers(config.services)
-    yield from (f"{each}." for each in missing_keys(config.services))
-
-
-def rechecks_by_default(config: Config) -> bool:
-    """Tell whether the provider would be asked again if the `openid` block lacked `recheck`."""
-    return all(it.origin is Origin.NEW for it in config.services if isinstance(it, PortalConfig))
 
 
 def portal_hosts(config: Config) -> list[str]:

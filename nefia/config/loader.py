@@ -46,12 +46,13 @@ def load(
 
     Raises InvalidConfiguration with all errors at once, and Permission if the file is unreadable.
     """
+    from nefia.config.confinement import with_development_mark
     from nefia.config.parsing.reader import read_file
     from nefia.config.validation.checks import check
 
     report = Report(path)
     values = read_file(path, report)
-    config = _with_origins(_build(values, path, state_dir, environ, is_root), values)
+    config = with_development_mark(_build(values, path, state_dir, environ, is_root))
     check(config, report, is_root=is_root, further=further_checks)
     if report.mistakes:
         raise report.error()
@@ -79,12 +80,13 @@ def services_in_text(config: Config, text: str) -> tuple[ServiceConfig, ...]:
 
     Raises InvalidConfiguration if the text is not YAML.
     """
+    from nefia.config.confinement import with_development_mark
     from nefia.config.parsing.reader import parse_text
 
     assert config.path is not None
     values = parse_text(text, Report(config.path))
     services: Values = {"services": tuple(_services(values.get("services", ())))}
-    return _with_origins(evolve(config, **services), values).services
+    return with_development_mark(evolve(config, **services)).services
 
 
 def read_state_dir(path: Path) -> Path | None:
@@ -124,20 +126,6 @@ def _build(
         "services": tuple(_services(values.get("services", ()))),
     }
     return Config(**values | made)
-
-
-def _with_origins(config: Config, values: Values) -> Config:
-    """Tell each service whether it ran before the upgrade, and whether `nefia dev` runs it."""
-    from nefia.config import carried_over
-    from nefia.config.confinement import with_development_mark
-
-    record = carried_over.read(config) if config.services else {}
-    services = []
-    for service, written in zip(config.services, values.get("services", ()), strict=True):
-        alike = {key: value for key, value in written.items() if key not in service.per_node}
-        origin = carried_over.origin_of(alike, record)
-        services.append(evolve(service, origin=origin, digest=carried_over.digest_of(alike)))
-    return with_development_mark(evolve(config, services=tuple(services)))
 
 
 def _services(sections: Iterable[Values]) -> Iterator[ServiceBase]:

@@ -35,6 +35,22 @@ _CALL = re.compile(r"(?:system|run|call|check_output|[pP]open|exec\w*|spawn\w*)\
 """A call with which Python, Perl, Ruby, PHP or Node.js runs a command."""
 _PUNCTUATION = re.compile(r"""[\s,'"`\[\]]+""")
 _COMMENT = re.compile(r"(^|\s)#.*")
+_CONTINUED_LINE = re.compile(r"((?:\\\n|.)+)")
+_SSH = r"(?<![\w.])ssh[ \t]+"
+_SSH_AS_PROGRAM = re.compile(r"""[\s\[]*['"](\S*/)?ssh['"]""")
+"""A call's list of arguments that begins with `ssh`. No shell reads the others on this machine."""
+_REMOTE_ARGUMENTS = re.compile(
+    rf"""(?P<kept>{_SSH}[\w-]*)
+    (?P<remote>(?: (?<=[\s=@])'[^']*' | (?<=[\s=@])"(?:\\.|[^"\\])*" | \\. | >& | [^;&|\n] )*)""",
+    re.VERBOSE | re.DOTALL,
+)
+"""The first word after `ssh` is kept, since `service ssh start` runs on this machine."""
+_REMOTE_DOCUMENT = re.compile(
+    rf"""(?P<kept>^(?=.*{_SSH}).*<<-?[ \t]*['"\\]?(?P<end>\w+).*\n)
+    (?P<remote>(?:.*\n)*?)(?=\t*(?P=end)$)""",
+    re.VERBOSE | re.MULTILINE,
+)
+"""A here-document whose line has `ssh`."""
 
 
 @frozen
@@ -49,22 +65,47 @@ class Script:
             yield f"at {self.path}:{number}", _COMMENT.sub("", line)
 
     def text(self) -> str:
-        """Return its lines without comments. A continued line is joined to the next."""
-        return "\n".join(line for _, line in self.lines()).replace("\\\n", " ")
+        """Return its lines without comments."""
+        return "\n".join(line for _, line in self.lines())
 
-    def commands(self) -> str:
-        """Return the commands that it runs, each on one line.
+    def local_commands(self) -> Iterator[tuple[str, str]]:
+        """Yield the place and the text of each line that runs commands on this machine.
 
-        In another language than the shell's, only a call's arguments count, since any other
-        text may be a message or documentation.
+        A continued line is joined to the next. In another language than the shell's, only a call's
+        arguments count, since any other text may be a message or documentation.
         """
-        if self.is_shell:
-            return self.text()
-        return "\n".join(_PUNCTUATION.sub(" ", each) for each in _CALL.findall(self.text()))
+        text = without_remote(self.text()) if self.is_shell else self.text()
+        number = 1
+        counted = 0
+        for found in (_CONTINUED_LINE if self.is_shell else _CALL).finditer(text):
+            number += text.count("\n", counted, found.start())
+            counted = found.start()
+            command = found[1].replace("\\\n", " ")
+            if not self.is_shell:
+                command = _command_of_call(command)
+            yield f"at {self.path}:{number}", command
 
 
-def scripts_of(line: str, search: SearchPath) -> list[Script]:
-    """Return the operator's scripts that a command line may run. Blocks."""
+def _command_of_call(arguments: str) -> str:
+    if _SSH_AS_PROGRAM.match(arguments):
+        return ""
+    return _PUNCTUATION.sub(" ", without_remote(arguments))
+
+
+def without_remote(text: str) -> str:
+    """Return a shell's text without what it gives `ssh` to run. Each line keeps its number."""
+
+    def blanked(found: re.Match[str]) -> str:
+        return found["kept"] + "\n" * found["remote"].count("\n")
+
+    return _REMOTE_ARGUMENTS.sub(blanked, _REMOTE_DOCUMENT.sub(blanked, text))
+
+
+def scripts_of(line: str, search: SearchPath, *, only_local: bool = False) -> list[Script]:
+    """Return the operator's scripts that a command line may run. Blocks.
+
+    With `only_local`, leave out those that its scripts run through `ssh`.
+    """
     found: dict[str, Script] = {}
     waiting = deque(_named_in(line, search))
     while waiting and len(found) < MAX_SCRIPTS:
@@ -72,7 +113,9 @@ def scripts_of(line: str, search: SearchPath) -> list[Script]:
         if script.path not in found:
             found[script.path] = script
             if script.is_shell:
-                waiting += _named_in(script.text(), search, os.path.dirname(script.path))
+                text = without_remote(script.text()) if only_local else script.text()
+                text = text.replace("\\\n", " ")
+                waiting += _named_in(text, search, os.path.dirname(script.path))
     return list(found.values())
 
 

@@ -70,7 +70,7 @@ from nefia.base.protection import lock_loaded_code
 from nefia.base.streams import Network, TcpNetwork
 from nefia.base.text import format_address, parse_address
 from nefia.base.threads import in_thread
-from nefia.config import ClusterConfig, Config, carried_over
+from nefia.config import ClusterConfig, Config
 from nefia.config.privacy import keep_private
 from nefia.config.queue_worker import planned_stop_seconds
 from nefia.config.schema.grants import Grants
@@ -78,12 +78,11 @@ from nefia.config.schema.top_level import WorkerSocketConfig
 from nefia.config.service_files import channels_file
 from nefia.config.validation.cluster import is_open_without_tls
 from nefia.config.validation.loopback_names import are_on_this_machine, loopback_name
+from nefia.config.validation.public_addresses import public_names
 from nefia.daemon import ports
-from nefia.daemon.carrying_over import keep_carried_over
 from nefia.daemon.known_addresses import KnownAddresses, read_addresses
 from nefia.daemon.known_peers import KnownPeers, known_peers, read_members
 from nefia.daemon.loaded_features import LoadedFeatures
-from nefia.daemon.older_members import refuse_public_addresses
 from nefia.daemon.own_address import why_nobody_connects
 from nefia.daemon.portal_socket import PortalSocket
 from nefia.daemon.reload import Reloader, ReloadPreview, watch_files
@@ -96,6 +95,7 @@ from nefia.daemon.runtime import (
 from nefia.daemon.service_sockets import ServiceSockets
 from nefia.daemon.startup import take_deferred_reload
 from nefia.daemon.worker_socket import WorkerSocket
+from nefia.migrations import carried_over
 from nefia.net.congestion import why_no_bbr
 from nefia.net.dialer import look
 from nefia.net.handshake import LocalIdentity
@@ -164,7 +164,7 @@ def initialize(
     if not config.cluster.enabled:
         raise _not_clustered()
     make_state_dir(config)
-    carried_over.settle(config)
+    carried_over.mark_if_new(config)
     return trio.run(_initialize, config, force, settle)
 
 
@@ -305,9 +305,7 @@ class Daemon:
     async def opened(self) -> AsyncIterator[trio.Nursery]:
         """Open the daemon's outermost nursery. The guard outlives it."""
         make_state_dir(self._config)
-        is_upgraded = carried_over.read(self._config) is None
-        if not is_upgraded:
-            carried_over.settle(self._config)
+        carried_over.mark_if_new(self._config)
         self._not_private = keep_private(self._config)
         former_variables.remember(self._config.state_dir, self._config.services)
         async with trio.open_nursery() as self._guard_nursery:
@@ -557,7 +555,8 @@ class Daemon:
                 self._http.meters.attach(node.replica)
             node.annotate = self._annotate
             node.resolver = self._resolver
-            await refuse_public_addresses(node, self._config)
+            node.public_addresses.are_refused = self._config.cluster.refuses_public_addresses
+            node.conditions.add_source(partial(public_names, self._config, node.resolver.known))
             node.conditions.ignored = self._config.ignore_warnings
             node.conditions.add_source(self._conditions)
             freeze_objects()
@@ -603,9 +602,6 @@ class Daemon:
                 )
                 nursery.start_soon(KnownPeers(self._config.state_dir, node.replica, members).run)
                 nursery.start_soon(node.run, listeners)
-                nursery.start_soon(
-                    keep_carried_over, node, lambda: self._config, provisioner, self._reload
-                )
                 if provisioner is not None:
                     provisioner.start_beside_node(nursery)
                 if cluster.enabled:

@@ -10,11 +10,9 @@ import re
 from contextlib import suppress
 from pathlib import PurePath
 
-from nefia.config.schema.service_base import Declared
+from nefia.config.schema.service_base import SCRATCH, Declared
 from nefia.linux import landlock
 
-SCRATCH = ("/tmp", "/var/tmp", "/dev", "/proc", "/run", "/var/log", "/var/cache")
-"""A confined command can write here too, since nobody expects these to survive a failover."""
 WRITABLE = ("/etc", "/var", "/run", "/tmp", "/dev", "/proc", "/sys")
 """The sandbox leaves these writable. If one is read-only, the disk or a mount is the cause."""
 

@@ -21,7 +21,6 @@ A node uses `mesh.Mesh` and implements `interfaces.MeshEvents`.
     caller         the calling side of their connection, and its replacement
     callee         the answering side, and its limits
     call_wire      the frames of that connection
-    old_calls      answers the calls that a member of 0.9.0 makes before its lanes are up
     liveness       detects that a peer's process has died (pure)
     clones         remembers second machines with a member's identity
     transfer       the transfer of a snapshot

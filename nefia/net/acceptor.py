@@ -22,11 +22,10 @@ from nefia.base.clock import LogThrottle
 from nefia.base.errors import NefiaError
 from nefia.base.fairness import YieldBudget
 from nefia.base.streams import HandshakeLimiter, remote_ip, remote_name, tls_failure
-from nefia.net import old_calls, public_addresses
+from nefia.net import public_addresses
 from nefia.net.bypass import DATAGRAM_MESSAGES
 from nefia.net.callee import Callee
 from nefia.net.channel import (
-    MAX_ASK_BYTES,
     MAX_FRAME_BYTES,
     MAX_HELLO_BYTES,
     TERM_BYTES,
@@ -39,12 +38,10 @@ from nefia.net.channel import (
 )
 from nefia.net.datagram_keys import ReceivingKey, claimed_sender
 from nefia.net.handshake import (
-    ASK,
     CALLS,
     ONLY_WELCOME,
     RAFT,
     SNAPSHOT,
-    WAIT,
     Hello,
     Rejection,
     VersionMismatch,
@@ -70,12 +67,8 @@ from nefia.raft.messages import (
 )
 from nefia.state.codec import Malformed, decode_message
 
-MAX_ASKS_PER_PEER = 16
-MAX_WAITS_PER_PEER = 1024
-"""The limit on long-polling requests. They are cheap and have a limit of their own, so that waiting
-claims never block changes."""
-MAX_PER_PEER = {CALLS: MAX_ASKS_PER_PEER, ASK: MAX_ASKS_PER_PEER, WAIT: MAX_WAITS_PER_PEER}
-FRAME_LIMITS = {ASK: MAX_ASK_BYTES, WAIT: MAX_HELLO_BYTES}
+MAX_CALL_CONNECTIONS = 16
+"""The limit on one peer's connections for calls."""
 ANSWERS = (PreVoteReply, VoteReply, AppendReply, HeartbeatReply, InstallSnapshotReply)
 MAX_STRANGERS = 64
 """The limit on all connections from strangers. Members are limited individually."""
@@ -146,8 +139,6 @@ class Acceptor:
         self._purposes = {
             RAFT: self._serve_lane,
             CALLS: self._serve_calls,
-            ASK: self._serve_old_call,
-            WAIT: self._serve_old_call,
             SNAPSHOT: self._receive_snapshot,
         }
         self._log_throttle = LogThrottle(context.clock)
@@ -219,7 +210,7 @@ class Acceptor:
         """Run the handshake. Return None for a probe, which needs nothing further."""
         with self._handshakes.entering(scope):
             hello = await self._handshake(channel, remote, ip)
-        channel.set_limit(FRAME_LIMITS.get(hello.purpose, MAX_FRAME_BYTES))
+        channel.set_limit(MAX_FRAME_BYTES)
         return None if hello.purpose in ONLY_WELCOME else Inbound(hello, channel)
 
     async def _handshake(self, channel: Channel, remote: str, ip: str) -> Hello:
@@ -234,8 +225,7 @@ class Acceptor:
             await self._refuse(channel, Rejection("newer_format", str(error)))
         if not isinstance(hello, Hello):
             raise Malformed("a handshake that begins with an answer")
-        public = self._context.public_addresses
-        if not public.admit(ip, hello.node_id, hello.instance_id, "accepted"):
+        if not self._context.public_addresses.allows(ip):
             why = public_addresses.refusal(ip, self._context.local().node_id)
             await self._refuse(channel, Rejection("public_address", why))
         if nameless := trust.refuse_name(hello.node_id, channel.certificate):
@@ -273,13 +263,13 @@ class Acceptor:
         if self.leaving:
             return Rejection("leaving", f"{me} is shutting down")
         open_count = sum(
-            i.hello.purpose == hello.purpose
+            i.hello.purpose == CALLS
             and i.peer == hello.node_id
             # Connections for a single call count apart, so they cannot keep the shared one out.
-            and (hello.purpose != CALLS or bool(i.hello.lane) == bool(hello.lane))
+            and bool(i.hello.lane) == bool(hello.lane)
             for i in self._inbound
         )
-        if open_count >= MAX_PER_PEER.get(hello.purpose, math.inf):
+        if hello.purpose == CALLS and open_count >= MAX_CALL_CONNECTIONS:
             return Rejection(
                 "busy", f"{me} is already answering {open_count} requests of {hello.node_id}"
             )
@@ -340,9 +330,6 @@ class Acceptor:
 
     async def _serve_calls(self, inbound: Inbound) -> None:
         await self._callee.serve(inbound.hello, inbound.channel, inbound.scope)
-
-    async def _serve_old_call(self, inbound: Inbound) -> None:
-        await old_calls.serve(self._callee, inbound.hello, inbound.channel)
 
     async def _serve_lane(self, inbound: Inbound) -> None:
         """Serve a lane until it ends. A new connection for the same lane replaces the old one."""

@@ -82,7 +82,7 @@ class Callee:
         self.handlers: dict[int, tuple[Call[Any, Any], Handler]] = {}
         self.nursery: trio.Nursery
         """Runs the handlers, which outlive a connection. The mesh sets it."""
-        self.budget = YieldBudget(ROUND_BYTES)
+        self._budget = YieldBudget(ROUND_BYTES)
         self._context = context
         self._links = links
         self._standing: dict[str, _Session] = {}
@@ -92,7 +92,7 @@ class Callee:
     def _is_member(self, peer: str) -> bool:
         return peer in self._links and not self._links[peer].target.is_guest
 
-    def admitted(self, peer: str, number: int, size_bytes: int) -> Call[Any, Any]:
+    def _admitted(self, peer: str, number: int, size_bytes: int) -> Call[Any, Any]:
         """Return the call if `peer` may make it now. Raises NefiaError and Malformed.
 
         A certificate outlives its node's membership, so it must not be enough to make a call.
@@ -115,7 +115,7 @@ class Callee:
             raise Overloaded(f"{me().node_id} is already answering {running} requests of {peer}")
         return call
 
-    def perform(
+    def _perform(
         self, peer: str, number: int, request: bytes, reply: Reply[bytes]
     ) -> Callable[[], Awaitable[None]] | None:
         """Act as a `Handler` for an admitted request, on encoded values. Raises Malformed."""
@@ -156,7 +156,7 @@ class Callee:
         if isinstance(end, Malformed):
             raise Malformed(str(end))  # Raising `end` itself would make a reference cycle.
 
-    async def first_request(self, channel: Channel) -> bytes:
+    async def _first_request(self, channel: Channel) -> bytes:
         clock = self._context.clock
         with clock.deadline_scope(clock.now() + self._context.transport_timeout_seconds) as scope:
             frame = await channel.receive_one()
@@ -169,7 +169,7 @@ class Callee:
     async def _open(self, hello: Hello, wire: Wire) -> _Session:
         """Read the caller's opening, and return the session that it begins or continues."""
         peer = hello.node_id
-        opening = OPENINGS.decode(await self.first_request(wire.channel))
+        opening = OPENINGS.decode(await self._first_request(wire.channel))
         new = _Session(peer, (hello.incarnation, opening.session), opening.serial, wire)
         if hello.lane != STANDING:
             return new
@@ -226,8 +226,8 @@ class Callee:
             needs_pong = False
             shown_at = wire.channel.heard_at
             for frame in frames:
-                if not self.budget.covers(FRAME_COST_BYTES + len(frame.body)):
-                    await self.budget.renewed()
+                if not self._budget.covers(FRAME_COST_BYTES + len(frame.body)):
+                    await self._budget.renewed()
                     if clock.now() - shown_at > BUSY_SECONDS:
                         shown_at = clock.now()
                         wire.post(FrameKind.PONG)
@@ -262,7 +262,7 @@ class Callee:
             raise Disconnected("it has left the cluster while it sent a request")
         asked.request = None
         try:
-            rest = self.perform(session.peer, asked.call.number, request, reply)
+            rest = self._perform(session.peer, asked.call.number, request, reply)
         except Malformed:
             self._release(session.peer, asked)
             raise
@@ -278,7 +278,7 @@ class Callee:
         asked = _Asked()
         session.calls[piece.id] = asked
         try:
-            asked.call = self.admitted(peer, piece.tag, size_bytes)
+            asked.call = self._admitted(peer, piece.tag, size_bytes)
         except NefiaError as error:
             self._answer(session, piece.id, asked, error)
             if isinstance(error, NotMember) and len(session.calls) > MAX_STRANGER_CALLS:

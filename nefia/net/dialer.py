@@ -89,7 +89,7 @@ async def reach(
     with context.clock.deadline_scope(deadline):
         try:
             host, _ = split_address(address)
-            if not public.may_dial(host, hello.expected_id):
+            if not public.allows(host):
                 raise _is_public(host, hello)
             stream = await context.network.dial(address)
         except ConnectionRefusedError as error:
@@ -100,7 +100,7 @@ async def reach(
         channel = Channel(stream, context.clock, max_bytes)
         try:
             ip = _ip_of(stream, address)  # The host may be a name.
-            if not public.may_dial(ip, hello.expected_id):
+            if not public.allows(ip):
                 raise _is_public(ip, hello)
             trust = context.trust()
             # Check the certificate before believing anything, including this node's removal.
@@ -108,8 +108,6 @@ async def reach(
             if hello.expected_id:
                 _require(trust.refuse_name(hello.expected_id, channel.certificate), address)
             welcome = await _handshake(channel, hello, address)
-            if not public.admit(ip, welcome.node_id, welcome.instance_id, "dialled"):
-                raise _is_public(ip, hello)
             # Check again: the peer may have been revoked while it delayed its answer.
             _require(context.trust().refuse(welcome.node_id, channel.certificate), address)
             return channel, welcome

@@ -48,17 +48,13 @@ RAFT = "raft"
 """The connection is a lane, which carries Raft messages in one direction."""
 CALLS = "calls"
 """The connection carries any number of calls and their answers."""
-ASK = "ask"
-"""The connection carries one request and its answer (`old_calls`)."""
-WAIT = "wait"
-"""Like ASK, for a long-polling request. It is cancelled if the requester disconnects."""
 PROBE = "probe"
 """The connection ends after the welcome, which has a `ClusterView`."""
 LOOK = "look"
 """Like PROBE, but a node of another cluster answers too. It is used to discover clusters."""
 SNAPSHOT = "snapshot"
 """The connection carries one snapshot."""
-PURPOSES = (RAFT, CALLS, ASK, WAIT, PROBE, LOOK, SNAPSHOT)
+PURPOSES = (RAFT, CALLS, PROBE, LOOK, SNAPSHOT)
 ONLY_WELCOME = (PROBE, LOOK)
 """The purposes for which the connection ends after the welcome."""
 

@@ -235,8 +235,7 @@ class Node:
             trust=self._trust,
         )
         self.public_addresses = self._mesh.public_addresses
-        admits = self.public_addresses.admits_datagram
-        self.udp_port = DatagramPort(self._clock, self._on_datagram, admits)
+        self.udp_port = DatagramPort(self._clock, self._on_datagram, self.public_addresses.allows)
         """The daemon lets it listen beside `run`."""
         self.calls = self._mesh.calls
         """Serves and makes the calls between members."""

@@ -25,8 +25,7 @@ from nefia.base.text import (
     is_loopback,
     parse_address,
 )
-from nefia.config import Config, carried_over
-from nefia.config.carried_over import Record
+from nefia.config import Config
 from nefia.config.files.reading import collect
 from nefia.config.files.sets import FileSet
 from nefia.config.files.sparing import data_faults, refuse
@@ -40,6 +39,8 @@ from nefia.config.service_files import (
     group_decides,
     read_files,
 )
+from nefia.migrations import carried_over
+from nefia.migrations.carried_over import Record
 from nefia.node.placement.member_health import Attachment
 from nefia.services.virtual_ip.placement import own_attachments
 from nefia.tls.certificates import untrusted
@@ -106,7 +107,7 @@ class JoinAnswer(Struct, kw_only=True):
     attachments: dict[str, tuple[Attachment, ...]] | UnsetType = UNSET
     """Where the inviting member puts the virtual IPs, under its id."""
     carried_over: Record = None
-    """The services that ran before the upgrade. A member of 0.9.0 does not say, since all do."""
+    """The services that are older than 0.10.0, or None if any may be."""
 
     def encode(self) -> str:
         """Raises Overloaded if a new machine would not accept that much."""

@@ -53,11 +53,11 @@ def of_services(config: Config) -> Iterator[Fault]:
     yield from hook_links.missing_links(config.node_id, services)
     yield from check_scripts.script_faults(services)
     yield from portal.unprotected_ports(services)
-    yield from kinds.needed_here(services)
+    yield from kinds.faults_here(services)
     yield from unconfinable(services)
     yield from open_env_files(services)
     yield from unfenced.command_faults(services)
-    yield from unfenced.in_new_services(config)
+    yield from unfenced.unfenced_starts(services)
 
 
 CHECKS: tuple[Callable[[Config], Iterable[Fault]], ...] = (

@@ -96,7 +96,7 @@ class PortalService(ExternalService[PortalConfig]):
 
     def _command(self, pulses: str) -> CommandConfig:
         launch = Launch(
-            config=evolve(self.config, env=(), digest=""),  # Any user can read a command line.
+            config=evolve(self.config, env=()),  # Any user can read a command line.
             socket=self._guard.state_dir.absolute() / SOCKET_NAME,
             pulses=pulses,
         )

@@ -10,7 +10,7 @@ from typing import TypeAlias
 import trio
 
 from nefia.api.remarks import MachineFault
-from nefia.api.remarks.unfenced import UnitLeavesFence
+from nefia.api.remarks.unfenced import IN_COMMAND_LINE, UnitLeavesFence
 from nefia.api.remarks.units import UnitHasTimer, UnitPartsUnlisted, UnitStartsTimer
 from nefia.config.units import STARTING_KEYS, Shown, words
 from nefia.config.validation.unfenced import left_by_handler, unit_faults
@@ -47,8 +47,8 @@ async def faults(listed: Mapping[str, Shown], show: Show) -> list[MachineFault]:
             found.append(UnitPartsUnlisted(unit, installed))
         found += await trio.to_thread.run_sync(list, unit_faults(shown), abandon_on_cancel=True)
         for key in _HANDLERS:
-            if what := await _left_by_handlers(shown, key, listed, show):
-                found.append(UnitLeavesFence(unit, key, what))
+            if fault := await _fault_of_handlers(shown, key, listed, show):
+                found.append(fault)
     return found
 
 
@@ -99,8 +99,10 @@ async def _helpers_of(unit: Shown, listed: Collection[str], show: Show) -> set[s
     return helpers
 
 
-async def _left_by_handlers(unit: Shown, key: str, listed: Collection[str], show: Show) -> str:
-    """Return what a unit's OnFailure= or OnSuccess= leaves running, or "".
+async def _fault_of_handlers(
+    unit: Shown, key: str, listed: Collection[str], show: Show
+) -> UnitLeavesFence | None:
+    """Return a fault if a unit's OnFailure= or OnSuccess= leaves something running.
 
     A unit that anything else starts is meant for every node, as in `_helpers_of`.
     """
@@ -110,10 +112,13 @@ async def _left_by_handlers(unit: Shown, key: str, listed: Collection[str], show
         if each["LoadState"] != "loaded" or _units_in(each, *STARTED_BY) - {*listed}:
             continue
         if _lasts(each):
-            return "another unit"
-        if what := await trio.to_thread.run_sync(left_by_handler, each, abandon_on_cancel=True):
-            return what
-    return ""
+            return UnitLeavesFence(unit["Id"], key, "another unit", f"through {each['Id']}")
+        if left := await trio.to_thread.run_sync(left_by_handler, each, abandon_on_cancel=True):
+            what, place = left
+            if place == IN_COMMAND_LINE:
+                place = f"through {each['Id']}"
+            return UnitLeavesFence(unit["Id"], key, what, place)
+    return None
 
 
 def _lasts(shown: Shown) -> bool:

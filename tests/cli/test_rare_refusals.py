@@ -11,7 +11,8 @@ from nefia.api.alerts import AlertsTestUrl, ServerTested
 from nefia.api.cluster import Services
 from nefia.api.history import Elected
 from nefia.api.remarks.data import DataPinned
-from nefia.api.remarks.public_addresses import PublicMembers, PublicName
+from nefia.api.remarks.public_addresses import PublicName
+from nefia.api.remarks.unfenced import UnitNotFenced
 from nefia.api.services import BEFORE_START_RUNS
 from nefia.base.errors import (
     Conflict,
@@ -164,7 +165,7 @@ class TestTheReloadOfANewUnit:
     [
         (PublicName("cluster.bind_addr", "n1", "11.0.0.1"), None, True),
         (PublicName("cluster.bind_addr", "n1", "11.0.0.1"), "c1", False),
-        (PublicMembers({"n2": "11.0.0.2"}), None, False),
+        (UnitNotFenced("app", "run"), None, False),
     ],
 )
 def test_a_fault_of_the_machine_refuses_only_a_new_cluster(fault, cluster_id, is_refused):

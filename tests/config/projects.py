@@ -20,6 +20,7 @@ def node(directory, **files):
         (directory / "shop" / name).write_text(text)
         (directory / "shop" / name).chmod(0o644)
     service = {"name": "shop", "kind": "compose", "file": f"{directory}/shop/compose.yaml"}
+    service["accept_local_data"] = []
     (directory / "nefia.yaml").write_text(json.dumps({"services": [service]}))
     state_dir = str(directory / "state")
     return load(directory / "nefia.yaml", state_dir=state_dir, environ={}, is_root=False)

@@ -33,7 +33,9 @@ def with_unit(tmp_path, monkeypatch):
     script(tmp_path / "app.py", "import shop", first_line="")
     script(tmp_path / "inner", "")
     monkeypatch.setattr(units, "show", lambda *_: [defaultdict(str, shown)])
-    return loaded(tmp_path, services=[{"name": "a", "kind": "systemd", "unit": "a"}])
+    return loaded(
+        tmp_path, services=[{"name": "a", "kind": "systemd", "accept_local_data": [], "unit": "a"}]
+    )
 
 
 @pytest.mark.parametrize(

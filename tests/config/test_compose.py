@@ -35,7 +35,6 @@ from nefia.config.push.bundle import Bundle, pack
 from nefia.config.push.changes import describe
 from nefia.config.push.plan import PushPlan
 from nefia.config.schema.compose import ComposeConfig
-from nefia.config.schema.service_base import Origin
 from nefia.config.schema.services import KINDS
 from nefia.config.validation import compose as validation
 from tests.config.projects import SHOP, node
@@ -60,7 +59,12 @@ def test_only_a_file_with_a_default_name_has_an_override():
 @as_root
 @pytest.mark.parametrize("name", ["compose.yaml", "compose.override.yaml", ".env"])
 def test_only_root_may_change_the_files(workspace, tmp_path, name):
-    service = {"name": "shop", "kind": "compose", "file": str(tmp_path / "compose.yaml")}
+    service = {
+        "name": "shop",
+        "kind": "compose",
+        "accept_local_data": [],
+        "file": str(tmp_path / "compose.yaml"),
+    }
     (tmp_path / name).touch()
     assert workspace.mistakes(service) == []
     os.chown(tmp_path / name, NOBODY, 0)
@@ -70,7 +74,7 @@ def test_only_root_may_change_the_files(workspace, tmp_path, name):
 @as_root
 def test_nefia_in_a_container_refuses_it(workspace, monkeypatch):
     monkeypatch.setenv("NEFIA_CONTAINER", "1")
-    service = {"name": "shop", "kind": "compose", "file": SHOP.file}
+    service = {"name": "shop", "kind": "compose", "accept_local_data": [], "file": SHOP.file}
     assert "nefia runs in a container" in workspace.mistake(service)
 
 
@@ -404,7 +408,7 @@ def test_a_check_of_a_push_that_does_not_finish(monkeypatch, output, why):
 def check_push(compose, docker, monkeypatch, capsys):
     """Checks a push that brings these parts. The check's process is this one."""
 
-    def check(service, parts, **options):
+    def check(service, parts):
         def run_in_view(_, env, changes, *, seconds):
             compose.resolves(services=parts)
             projects._kept.clear()
@@ -413,7 +417,7 @@ def check_push(compose, docker, monkeypatch, capsys):
 
         projects._kept.clear()
         monkeypatch.setattr(pushed, "run_in_view", run_in_view)
-        pushed.check_projects([service], [], [], [], **options)
+        pushed.check_projects([service], [], [], [])
 
     return check
 
@@ -425,18 +429,6 @@ def test_the_check_of_a_push_has_all_keys_of_the_service(compose, check_push):
     accepting = evolve(compose.service, accept_unfenced=True, accept_local_data=(f"db:{DATA}",))
     check_push(accepting, parts)
     assert "Zq7Xw9" in compose.calls()[-1]
-
-
-def test_a_project_that_is_carried_over_keeps_its_faults_and_gains_none(compose, check_push):
-    service = evolve(compose.service, origin=Origin.CARRIED_OVER)
-    old = {"image": "app", "privileged": True}
-    compose.resolves(services={"db": old})
-    check_push(service, {"db": old | {"command": ["new"]}})
-    with pytest.raises(InvalidConfiguration, match=r"^db of shop has pid: host[^\n]*$"):
-        check_push(service, {"db": old | {"pid": "host"}})
-
-    compose.resolves(services={"db": {"image": "app"}})
-    check_push(service, {"db": old}, is_rollback=True)
 
 
 def test_config_check_tells_mistakes_from_what_only_this_machine_lacks(compose, docker):

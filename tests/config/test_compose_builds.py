@@ -37,7 +37,8 @@ def push(compose, docker, tmp_path, monkeypatch):
 
     path = tmp_path / "etc/nefia.yaml"
     path.parent.mkdir()
-    service = f"{{name: shop, kind: compose, file: {compose.file}, files: [{web}]}}"
+    keys = f"file: {compose.file}, files: [{web}], accept_local_data: []"
+    service = f"{{name: shop, kind: compose, {keys}}}"
     path.write_text(f"services: [{service}]")
     config = load(path, state_dir=str(tmp_path / "state"), environ={}, is_root=False)
     origin = Origin("alice", "n1", "")

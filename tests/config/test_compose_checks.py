@@ -14,14 +14,13 @@ from hypothesis import strategies as st
 from ruamel.yaml import YAML
 
 from nefia.base.errors import InvalidConfiguration
-from nefia.config import carried_over
 from nefia.config.compose import checks, engine, lacks, local_data
 from nefia.config.compose import project as projects
 from nefia.config.compose.keys import PART_KEYS
 from nefia.config.compose.project import Build, Mount, Network, Part, Project
 from nefia.config.data_places import local_data_of
-from nefia.config.kinds import missing_keys
-from nefia.config.schema.service_base import Origin
+from nefia.config.kinds import kind_of
+from nefia.config.validation.compose import check_declared
 from tests.config.projects import SHOP
 from tests.config.projects import compose as compose
 from tests.config.projects import docker as docker
@@ -65,8 +64,7 @@ def volume(key: str, **more) -> dict:
 )
 def test_a_key_that_is_not_listed_is_refused_by_its_name(said, web, top, named):
     assert f"{named}, which nefia does not support" in said(web, top)
-    assert said(web, top, origin=Origin.CARRIED_OVER) == ""
-    assert said(web, top, origin=Origin.CHANGED, accept_unfenced=True) != ""
+    assert said(web, top, accept_unfenced=True) != ""
 
 
 def test_ordinary_keys_pass(said):
@@ -100,37 +98,8 @@ def test_a_way_out_of_the_fence_needs_accept_unfenced(said, monkeypatch, web, to
     assert said(web, top, accept_local_data=("run",), accept_unfenced=True) == ""
 
 
-@pytest.mark.parametrize("has_docker", [True, False])
-def test_the_upgrade_carries_a_project_over_with_its_faults(
-    said, compose, tmp_path, monkeypatch, has_docker
-):
-    web = volume("certs", read_only=True) | {"privileged": True, "uts": "host"}
-    top = {"volumes": {"certs": {"name": "shop_certs"}}}
-    assert said(web, top, origin=Origin.CARRIED_OVER) == ""
-    if not has_docker:
-        monkeypatch.setattr(engine, "_request", _unanswered)
-    service = evolve(compose.service, origin=Origin.CARRIED_OVER, digest="digest")
-    codes = ["compose_key_unsupported", "project_not_fenced", "read_only_volume_undeclared"]
-    assert [each.code() for each in missing_keys([service])] == codes
-
-    (tmp_path / carried_over.FILE_NAME).write_text("null")
-    config = SimpleNamespace(state_dir=tmp_path, data_dir=tmp_path, services=(service,))
-    carried_over.settle(config)
-    assert carried_over.read(config) == {"shop": ["digest"]}
-
-
-def test_also_if_compose_fails_at_that_moment(compose):
-    service = evolve(compose.service, origin=Origin.CARRIED_OVER)
-    assert [each.code() for each in missing_keys([service])] == ["project_not_read"]
-
-
 def _unanswered(*_):
     raise engine.DockerFailed("it has not started yet")
-
-
-def test_a_volume_that_is_also_written_is_not_carried_over(said):
-    mounts = volume("a")["volumes"] + volume("a", read_only=True)["volumes"]
-    assert "keeps data in the volume a" in said({"volumes": mounts}, origin=Origin.CARRIED_OVER)
 
 
 EXTERNAL = {"a": {"name": "shared", "external": True}}
@@ -356,4 +325,31 @@ def test_only_root_may_change_a_file_that_defines_parts(said, compose, text, nam
     path.touch(0o644)
     assert said({}) == ""
     os.chown(path, 65534, 65534)
-    assert (f"chown root {path}" in said({}, origin=Origin.CARRIED_OVER)) == is_refused
+    assert (f"chown root {path}" in said({})) == is_refused
+
+
+@pytest.mark.parametrize(
+    ("web", "named"), [({}, []), (volume("rows"), ["rows"]), (bind("/srv/rows"), ["/srv/rows"])]
+)
+def test_a_project_needs_a_key_for_its_data(said, compose, web, named):
+    said(web)
+    config = SimpleNamespace(services=[evolve(compose.service, accept_local_data=None)])
+    [finding] = check_declared(config)
+    assert finding.keys[0] == "services[0].data"
+    assert "wiped at each start" in finding.message
+    assert [each for each in ("/srv/rows", "rows") if f" {each}" in finding.message] == named
+
+    declared = evolve(compose.service, accept_local_data=None, data=tuple(named))
+    assert [*check_declared(SimpleNamespace(services=[declared]))] == []
+    assert local_data.undeclared(declared, projects.recent_project(declared)) == []
+
+
+def test_also_if_compose_cannot_read_it(compose):
+    config = SimpleNamespace(services=[evolve(compose.service, accept_local_data=None)])
+    assert len([*check_declared(config)]) == 1
+
+
+def test_a_missing_accept_local_data_is_compared_like_an_empty_one(compose):
+    """0.10.0 cannot tell them apart, and a rolling upgrade must show no drift."""
+    service = evolve(compose.service, data=("rows",), accept_local_data=None)
+    assert kind_of(service).compared_as["accept_local_data"] == ()

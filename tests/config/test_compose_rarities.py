@@ -15,7 +15,6 @@ from nefia.config.compose.engine import DockerFailed
 from nefia.config.compose.named_files import with_named_files
 from nefia.config.compose.project import Dependency, Part, Project, read_project
 from nefia.config.files import writer
-from nefia.config.schema.service_base import Origin
 from nefia.config.validation import compose as validation
 from tests.config.projects import SHOP, node
 from tests.config.projects import compose as compose
@@ -122,22 +121,15 @@ class TestTheDirectoryOfAVolume:
             validation.data_directory(service, "db", creates=False)
 
 
-def test_only_a_project_from_before_the_upgrade_has_faults_instead_of_obstacles(compose, docker):
-    compose.resolves(services={"web": {"image": "app", "volumes_from": ["db"]}})
-    assert [*validation.missing_keys(evolve(compose.service, origin=Origin.CARRIED_OVER))]
-    assert not [*validation.missing_keys(compose.service)]
-
-
 @as_root
 def test_a_project_that_compose_refuses_gets_no_advice(compose, tmp_path):
     assert [*validation.advice(node(tmp_path / "etc"))] == []
 
 
 @as_root
-@pytest.mark.parametrize("rollback_of", ["", "3"])
-def test_a_check_compares_the_pushed_projects_with_the_present(tmp_path, monkeypatch, rollback_of):
-    def check_projects(new, present, sets, changes, *, is_rollback):
-        checked.append(([it.name for it in new], [it.name for it in present], is_rollback))
+def test_a_check_compares_the_pushed_projects_with_the_present(tmp_path, monkeypatch):
+    def check_projects(new, present, sets, changes):
+        checked.append(([it.name for it in new], [it.name for it in present]))
 
     checked = []
     monkeypatch.setattr(pushed, "check_projects", check_projects)
@@ -145,9 +137,8 @@ def test_a_check_compares_the_pushed_projects_with_the_present(tmp_path, monkeyp
     services = [{"name": "store", "kind": "compose", "file": "/srv/store/compose.yaml"}]
     text = json.dumps({"services": services})
     plan = SimpleNamespace(services=lambda: services, text=text, file_sets=())
-    bundle = SimpleNamespace(origin=SimpleNamespace(rollback_of=rollback_of))
-    writer._check_projects(config, bundle, plan, changes=())
-    assert checked == [(["store"], ["shop"], bool(rollback_of))]
+    writer._check_projects(config, plan, changes=())
+    assert checked == [(["store"], ["shop"])]
 
 
 def test_the_command_that_builds_an_image_shows_no_variable(compose):

@@ -1,24 +1,19 @@
 """Which commands are confined, and what the others are asked for."""
 
-import grp
-import os
+import pwd
 
 import pytest
 
 from nefia.base.errors import InvalidConfiguration
 from nefia.cli.dev.nodes import lay_out
-from nefia.config import carried_over, load
-from nefia.config.confinement import is_confined
-from nefia.config.kinds import missing_keys
-from nefia.config.upgrade_steps import steps_before_upgrade
+from nefia.config import load
+from nefia.config.confinement import is_confined, unconfinable
+from nefia.config.schema.services import CommandConfig
 from nefia.linux import landlock
-from nefia.node.settings import config_digests
-from nefia.provisioning.push.requirements import new_obstacles
 from nefia.services import machine_faults
-from tests.cli.fake_daemon import run
 from tests.config.old_node import CLOCK, DECLARED
 from tests.config.old_node import node as node
-from tests.config.pushed_files import as_root, configure
+from tests.config.pushed_files import configure
 
 
 @pytest.fixture(autouse=True)
@@ -26,67 +21,14 @@ def _has_landlock(monkeypatch):
     monkeypatch.setattr(landlock, "why_unavailable", lambda: "")
 
 
-@pytest.fixture
-def upgraded(node):
-    node.make_data()
-    node.start(CLOCK)
-    return node
-
-
 def verdict(config):
     """Return whether the last command is confined, and the codes of the faults."""
-    faults = [*missing_keys(config.services), *machine_faults.of_checks(config)]
+    faults = machine_faults.of_checks(config)
     return is_confined(config.services[-1]), [each.code() for each in faults]
 
 
-def test_a_new_command_is_confined_unasked(node):
+def test_a_command_is_confined_unasked(node):
     assert verdict(node.load(CLOCK)) == (True, [])
-
-
-def test_an_old_command_is_confined_once_it_has_a_key_and_until_a_rollback(upgraded):
-    assert verdict(upgraded.load(CLOCK)) == (False, ["data_not_declared"])
-    assert verdict(upgraded.load(DECLARED)) == (True, [])
-    assert verdict(upgraded.load(CLOCK)) == (False, ["data_not_declared"])
-    assert verdict(upgraded.load(CLOCK | {"name": "new", "run": ["true"]})) == (True, [])
-
-
-def test_a_renamed_old_command_needs_a_key(upgraded):
-    with pytest.raises(InvalidConfiguration, match="must say where its data is"):
-        upgraded.load(CLOCK | {"name": "new"})
-
-
-def test_a_push_that_replaces_an_old_command_asks_the_new_one_for_a_key(upgraded):
-    def obstacles(*services):
-        return new_obstacles(upgraded.load(CLOCK), upgraded.load(*services), ())
-
-    new = CLOCK | {"name": "new", "run": ["true"]}
-    [obstacle] = obstacles(new)
-    assert "new may be clock under another name" in obstacle
-    assert obstacles(new | {"accept_local_data": []}) == []
-    assert obstacles(CLOCK, new) == []
-
-
-def test_a_node_that_takes_an_old_command_for_new_has_drift(upgraded):
-    config = upgraded.load(CLOCK)
-    as_old = config_digests(config)
-    carried_over.write(config.state_dir, {})
-    as_new = config_digests(upgraded.load(CLOCK))
-    assert as_new.keys() == as_old.keys()
-    assert as_new != as_old
-
-
-def test_a_change_of_an_old_commands_settings_needs_a_key(upgraded):
-    with pytest.raises(InvalidConfiguration, match=r"must say where its data is.*local_data: \[\]"):
-        upgraded.load(CLOCK | {"stop_timeout": "5s"})
-    upgraded.load(DECLARED | {"stop_timeout": "5s"})
-
-
-def test_the_settings_of_a_stored_version_are_carried_over_too(node):
-    node.make_data()
-    older = [CLOCK | {"stop_timeout": "5s"}, CLOCK | {"name": "removed"}]
-    stored = node.load(*older).services
-    carried_over.settle(node.load(CLOCK), stored)
-    assert [*map(is_confined, node.load(*older).services)] == [False, False]
 
 
 def test_a_file_cannot_be_declared(node):
@@ -94,18 +36,61 @@ def test_a_file_cannot_be_declared(node):
     assert verdict(config) == (True, ["data_is_no_directory"])
 
 
-def test_without_landlock_a_new_command_needs_a_key(upgraded, monkeypatch):
+@pytest.mark.parametrize("command", [CLOCK, DECLARED, CLOCK | {"data": ["/var/lib/clock"]}])
+def test_without_landlock_a_command_is_refused_until_the_code_is_ignored(
+    node, monkeypatch, command
+):
     monkeypatch.setattr(landlock, "why_unavailable", lambda: "its kernel lacks Landlock")
-    assert verdict(upgraded.load(CLOCK)) == (False, ["data_not_declared"])
-    assert verdict(upgraded.load(DECLARED | {"name": "new"})) == (False, [])
-    assert verdict(upgraded.load(CLOCK | {"name": "new", "run": ["true"]})) == (
-        False,
-        ["cannot_confine"],
-    )
-
-    checked = run("--state-dir", str(upgraded.state_dir), "config", "check", str(upgraded.path))
+    assert verdict(node.load(command)) == (False, ["cannot_confine"])
+    checked = node.check()
     assert checked.exit_code == 2
-    assert "accept_local_data: []" in checked.stderr
+    assert "ignore_warnings" in checked.stderr
+
+    node.load(command, ignore_warnings=["cannot_confine"])
+    assert node.check().exit_code == 0
+
+
+def give_home(monkeypatch, home):
+    account = pwd.struct_passwd(("shop", "", 1, 1, "", str(home), ""))
+    monkeypatch.setattr(pwd, "getpwnam", lambda _: account)
+    monkeypatch.setattr(pwd, "getpwuid", lambda _: account)
+
+
+@pytest.mark.parametrize("user", ["shop", None])
+@pytest.mark.parametrize(
+    ("home", "keys", "is_refused"),
+    [
+        ("/var/cache", {}, True),
+        ("/var/cache", {"accept_local_data": ()}, True),
+        ("/var/cache", {"data": ("/var/cache/uploads",)}, True),
+        ("/var/run", {}, True),
+        ("/var/cache", {"data": ("/var/cache",)}, False),
+        ("/var/cache", {"shared_data": ("/var",)}, False),
+        ("/var/run", {"accept_local_data": ("/run",)}, False),
+        ("/var/cache", {"is_in_development": True}, False),
+        ("/var/lib", {}, False),
+        ("/var/cache/nobody-has-made-this", {}, False),
+        ("/dev", {}, False),
+    ],
+)
+def test_a_home_that_every_command_can_write_has_to_be_declared(
+    monkeypatch, user, home, keys, is_refused
+):
+    give_home(monkeypatch, home)
+    faults = unconfinable([CommandConfig(name="shop", run=("app",), user=user, **keys)])
+    named = [(each.code(), each.user, each.home) for each in faults]
+    assert named == [("home_not_declared", "shop", home)] * is_refused
+
+
+def test_the_check_refuses_such_a_home_and_its_remedy_works(node, monkeypatch):
+    give_home(monkeypatch, "/var/cache")
+    node.load(DECLARED)
+    checked = node.check()
+    assert checked.exit_code == 2
+    assert "home_not_declared" in checked.stderr
+
+    node.load(CLOCK | {"accept_local_data": ["/var/cache"]})
+    assert node.check().exit_code == 0
 
 
 @pytest.mark.parametrize("why_not", ["", "its kernel lacks Landlock"])
@@ -129,21 +114,7 @@ def test_a_wrong_umask(tmp_path, written):
         configure(tmp_path, umask=written)
 
 
-@as_root
-@pytest.mark.parametrize("is_upgrade", [False, True])
-def test_the_check_before_an_upgrade_names_the_gained_groups(node, monkeypatch, is_upgrade):
-    other = grp.getgrnam("daemon").gr_gid
-    monkeypatch.setattr(os, "getgrouplist", lambda user, gid: [gid, other])
-    if is_upgrade:
-        node.make_data()
-    node.path.write_text("services: [{name: web, kind: command, run: [sh], user: nobody}]")
-    config = load(node.path, state_dir=str(node.state_dir), environ={}, is_root=True)
-    said = " ".join(steps_before_upgrade(config))
-    named = "Before the upgrade: web will gain the other groups of nobody: daemon." in said
-    assert named == is_upgrade
-
-
 @pytest.mark.parametrize("line", ["docker run --rm shop migrate", "systemd-run --wait migrate"])
 def test_before_start_must_stay_inside_the_fence(tmp_path, line):
-    with pytest.raises(InvalidConfiguration, match=r"before_start of app starts .* not fenced"):
+    with pytest.raises(InvalidConfiguration, match=r"before_start of app starts .*not fenced"):
         configure(tmp_path, before_start=line.split())

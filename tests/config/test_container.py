@@ -15,7 +15,7 @@ from nefia.config import load
 from nefia.storage.snapshot.backup import user_errors
 from tests import ROOT
 
-UNIT = {"name": "web", "kind": "systemd", "unit": "nginx"}
+UNIT = {"name": "web", "kind": "systemd", "accept_local_data": [], "unit": "nginx"}
 ADDRESS = {"name": "ip", "kind": "address", "address": "192.0.2.10/24"}
 
 

@@ -287,7 +287,8 @@ def test_no_version_touches_the_data_of_any_tree(shop, seed):
     assert {path: path.read_bytes() for path in data} == data
 
 
-def test_a_directory_that_a_units_user_can_write_is_data(tmp_path, monkeypatch):
+def test_a_directory_that_a_units_user_owns_is_data_only_if_declared(tmp_path, monkeypatch):
+    """Debian gives /etc/kea to the user of Kea's unit."""
     systemctl = tmp_path / "bin/systemctl"
     systemctl.parent.mkdir()
     systemctl.write_text(f"#!/bin/sh\necho User={USER}; echo Group=\n")
@@ -299,6 +300,7 @@ def test_a_directory_that_a_units_user_can_write_is_data(tmp_path, monkeypatch):
     shutil.chown(shop.path / "media", USER)
     unit = SystemdConfig(name="shop", unit="uploads.service", files=(str(shop.path),))
 
-    [fault] = data_in_files([unit])
+    assert data_in_files([unit]) == []
+    [fault] = data_in_files([evolve(unit, accept_local_data=(str(shop.path / "media"),))])
 
     assert fault.path == str(shop.path / "media")

@@ -7,9 +7,7 @@ import pytest
 from attrs import evolve
 
 from nefia.api.remarks.reactor import ReactorPublicWithoutTLS
-from nefia.api.remarks.remark import KeyMissing
 from nefia.config.schema.reactor import ReactorConfig
-from nefia.config.schema.service_base import Origin
 from nefia.config.validation.public_addresses import of_reactor
 from nefia.linux import netlink
 from nefia.services import machine_faults
@@ -66,11 +64,3 @@ def test_a_standby_counts_the_virtual_ips_and_a_firewall_can_be_declared(monkeyp
     faults = [*machine_faults.of_services(config)]
     assert faults == [ReactorPublicWithoutTLS("events", PUBLIC)]
     assert machine_faults.sentences(config, faults) == []
-
-
-def test_a_reactor_from_before_the_upgrade_goes_on_with_the_fault(monkeypatch, tmp_path):
-    give_machine(monkeypatch, PUBLIC)
-    config = evolve(loaded(tmp_path, ""), services=(evolve(REACTOR, origin=Origin.CARRIED_OVER),))
-    assert [*machine_faults.of_services(config)] == []
-    [fault] = eligibility._remarks_on("n1", config.services)
-    assert isinstance(fault, KeyMissing)

@@ -13,8 +13,8 @@ from types import SimpleNamespace
 import pytest
 from attrs import evolve
 
-from nefia.base.errors import InvalidConfiguration, Permission
-from nefia.config import carried_over, privacy, units
+from nefia.base.errors import InvalidConfiguration
+from nefia.config import privacy, units
 from nefia.config.files import reading, stamps, view
 from nefia.config.files.data import DataFinder, DataRules
 from nefia.config.files.sets import Entry
@@ -24,10 +24,9 @@ from nefia.config.push.bundle import Bundle
 from nefia.config.push.plan import PushPlan
 from nefia.config.push.replaced_keys import path_here
 from nefia.config.push.rollback import require_nothing_revoked
-from nefia.config.schema.service_base import Origin
 from nefia.config.service_files import File
 from nefia.config.tunnel import moved_peers
-from nefia.config.validation import hook_links, ownership, services
+from nefia.config.validation import hook_links, ownership
 from nefia.config.validation.public_addresses import public_names
 from tests.config.pushed_files import configure
 from tests.config.workspace import loaded
@@ -59,11 +58,6 @@ def test_an_old_file_must_at_least_say_where_the_state_is(tmp_path):
         load_unchecked(path, state_dir=None, environ={}, is_root=False)
 
 
-def test_a_record_that_cannot_be_written_is_an_error(tmp_path):
-    with pytest.raises(Permission, match="cannot be written: No such file"):
-        carried_over.write(tmp_path / "missing", {})
-
-
 def test_a_name_for_a_public_address_is_a_fault(tmp_path):
     cluster = "{enabled: true, node_id: n1, bind_addr: '0.0.0.0:9700', advertise_addr: 'n1:9700'}"
     known = {"n1": ["10.0.0.1", "11.0.0.1"]}
@@ -82,14 +76,6 @@ def test_root_looks_no_command_up_in_another_users_directory(tmp_path, monkeypat
     monkeypatch.setenv("PATH", "/usr/bin:/opt/bin")
     assert any("it is in the PATH" in each.message for each in ownership.check_ownership(config))
     assert [*ownership.check_ownership(evolve(config, services=()))] == []
-
-
-def test_a_user_without_other_groups_gains_none(tmp_path, monkeypatch):
-    config = configure(tmp_path)
-    service = evolve(config.services[0], user="nobody", origin=Origin.CARRIED_OVER)
-    config = evolve(config, services=(service,))
-    monkeypatch.setattr(services, "other_groups", lambda *_: [])
-    assert [*services.gained_groups(config)] == []
 
 
 def test_a_hook_with_an_open_quote_has_no_certain_commands():

@@ -1,14 +1,14 @@
-"""The provider is asked again by default, except where that would lock people out."""
+"""The provider is asked again by default. An older portal has to say whether it is."""
 
 import json
 
 import msgspec
 import pytest
 
-from nefia.config import carried_over
+from nefia.base.errors import InvalidConfiguration
 from nefia.config.diff import differing
-from nefia.config.kinds import missing_keys
 from nefia.config.schema.portal import Launch
+from nefia.migrations import carried_over
 from nefia.node.settings import config_digests, digest_of
 from nefia.portal.server import _openid_settings
 from nefia.services.portal import PortalService
@@ -34,10 +34,10 @@ def configure(hub):  # noqa: F811
     return with_portal
 
 
-def upgrade(configure, **keys):
-    """Leave the data of 0.9.0, and do what the first start of this release does."""
-    (configure(**keys).data_dir / "raft.db").mkdir(parents=True)
-    carried_over.settle(configure(**keys))
+def upgrade(configure, record):
+    state_dir = configure().state_dir
+    state_dir.mkdir(exist_ok=True)
+    carried_over.write(state_dir, record)
 
 
 def launched(config):
@@ -55,48 +55,27 @@ def recheck_of(config):
     return _openid_settings(portal.openid, portal.recheck).recheck
 
 
-def faults(config):
-    return [each.code() for each in missing_keys(config.services)]
-
-
 @pytest.mark.parametrize(("keys", "seconds"), [({}, 3600), ({"recheck": ""}, None)])
 def test_a_new_portal_rechecks_unless_it_opts_out(configure, keys, seconds):
-    config = configure(**keys)
-    assert recheck_of(config) == seconds
-    assert faults(config) == []
+    assert recheck_of(configure(**keys)) == seconds
 
 
-@pytest.mark.parametrize("keys", [{}, {"staff": ["staff", "interns"]}])
-def test_an_older_block_goes_on_with_a_fault_also_after_another_change(configure, keys):
-    upgrade(configure)
-    config = configure(**keys)
-    assert recheck_of(config) is None
-    assert faults(config) == ["recheck_undecided"]
-
-
+@pytest.mark.parametrize("record", [None, {"portal": ["*"]}])
 @pytest.mark.parametrize(("named", "seconds"), [("1h", 3600), ("", None)])
-def test_naming_the_key_ends_the_fault(configure, named, seconds):
-    upgrade(configure)
-    config = configure(recheck=named)
-    assert recheck_of(config) == seconds
-    assert faults(config) == []
-    assert config.services != configure().services, "a reload must restart the portal"
+def test_an_older_block_is_refused_until_it_names_the_key(configure, record, named, seconds):
+    upgrade(configure, record)
+    with pytest.raises(InvalidConfiguration, match=r"openid\.recheck: .*recheck: 1h"):
+        configure()
+    assert recheck_of(configure(recheck=named)) == seconds
+    configure(has_openid=False)
 
 
-def test_a_block_that_an_older_portal_gets_later_has_the_default(configure):
-    upgrade(configure, has_openid=False)
+def test_a_new_portal_on_an_older_cluster_has_the_default(configure):
+    upgrade(configure, {"shop": ["*"]})
     assert recheck_of(configure()) == 3600
 
 
-def test_the_default_is_no_drift_against_0_9_0_but_against_an_older_block(configure):
-    new = config_digests(configure())
-    upgrade(configure)
-    carried = config_digests(configure())
-    assert new[RECHECK] == carried[RECHECK] == digest_of(None)
-    assert differing(new, carried) == [f"{RECHECK} by default"]
-
-
-def test_the_command_line_has_no_digest_against_which_a_password_could_be_guessed(configure):
-    config = configure()
-    assert config.services[1].digest
-    assert launched(config).digest == ""
+def test_the_default_is_no_drift_against_0_10_0_but_against_no_recheck(configure):
+    default = config_digests(configure())
+    assert default[RECHECK] == digest_of(None)
+    assert differing(default, config_digests(configure(recheck=""))) == [f"{RECHECK} by default"]

@@ -9,10 +9,9 @@ import trio
 
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import InvalidConfiguration
-from nefia.config import carried_over, units
-from nefia.config.kinds import missing_keys
+from nefia.config import units
 from nefia.config.schema.services import CommandConfig, HookConfig
-from nefia.config.validation.unfenced import command_faults, in_new_services, unit_faults
+from nefia.config.validation.unfenced import command_faults, unfenced_starts, unit_faults
 from nefia.raft.leader_preference import FailedChecks
 from nefia.services import unit_review
 from nefia.services.checks.eligibility import EligibilityCheck
@@ -22,6 +21,10 @@ from tests.waiting import eventually
 
 def command(line):
     return CommandConfig(name="app", run=tuple(shlex.split(line)))
+
+
+def starts(services):
+    return [*unfenced_starts(services)]
 
 
 @pytest.mark.parametrize(
@@ -38,8 +41,8 @@ def command(line):
     ],
 )
 def test_a_start_of_containers_is_named(line):
-    [fault] = missing_keys([command(line)])
-    assert str(fault).startswith("run of app starts containers, which are not")
+    [fault] = starts([command(line)])
+    assert (fault.code(), fault.key) == ("containers_not_fenced", "run")
 
 
 @pytest.mark.parametrize(
@@ -54,16 +57,16 @@ def test_a_start_of_containers_is_named(line):
     ],
 )
 def test_other_commands_are_not_named(line):
-    assert missing_keys([command(line)]) == []
+    assert starts([command(line)]) == []
 
 
 def test_the_script_of_a_hook_is_read_without_its_comments(tmp_path):
     script = tmp_path / "promote.sh"
     hook = HookConfig(name="shop", on_promote=(str(script),), on_demote=("docker", "stop", "shop"))
     script.write_text("#!/bin/sh\n# docker start shop\n")
-    assert missing_keys([hook]) == []
+    assert starts([hook]) == []
     script.write_text("#!/bin/sh\ndocker compose \\\n  --file /srv/shop.yaml \\\n  up -d\n")
-    assert [each.key for each in missing_keys([hook])] == ["on_promote"]
+    assert [each.key for each in starts([hook])] == ["on_promote"]
 
 
 async def test_the_fault_lasts_until_a_reload_removes_the_command(nursery):
@@ -94,7 +97,7 @@ async def test_the_fault_lasts_until_a_reload_removes_the_command(nursery):
     ],
 )
 def test_a_unit_that_nothing_stops_is_named(service, is_named):
-    assert [each.code() for each in missing_keys([service])] == ["unit_not_fenced"] * is_named
+    assert [each.code() for each in starts([service])] == ["unit_not_fenced"] * is_named
 
 
 @pytest.mark.parametrize(
@@ -120,7 +123,7 @@ def test_each_way_to_start_a_unit_is_named(line, is_named):
     argv = ("sh", "-c", line)
     hook = HookConfig(name="a", on_promote=argv)
     checked = CommandConfig(name="b", run=("app",), ready=argv, check=argv)
-    keys = [each.key for each in missing_keys([hook, checked])]
+    keys = [each.key for each in starts([hook, checked])]
     assert keys == ["on_promote", "ready", "check"] * is_named
     shown = defaultdict(str, Id="a.service", ExecStartPost=exec_line(f"/bin/sh -c {line}"))
     assert [each.what for each in unit_faults(shown)] == ["another unit"] * is_named
@@ -148,29 +151,21 @@ def test_a_check_or_an_exec_may_leave_nothing_running(tmp_path, line, code):
     kinds = [
         {"kind": "reactor", "rules": [rule]},
         {"kind": "reactor", "check": [program]},
-        {"kind": "systemd", "unit": "a", "check": [program]},
+        {"kind": "systemd", "unit": "a", "accept_local_data": [], "check": [program]},
         {"kind": "command", "run": ["true"], "check": [program]},
     ]
     for keys in kinds:
         for accepted in (False, True):
             config = loaded(tmp_path, services=[{"name": "a", "accept_unfenced": accepted} | keys])
             expected = [code] if code and not accepted else []
-            assert [each.code() for each in in_new_services(config)] == expected
+            assert [each.code() for each in starts(config.services)] == expected
 
 
-def test_a_reactor_from_before_the_upgrade_goes_on_until_it_changes(tmp_path):
-    def load_with(unit):
-        action = {"action": "exec", "run": ["/bin/systemctl", "restart", unit]}
-        rule = {"name": "r", "match": {"type": "a"}, "do": [action]}
-        return loaded(tmp_path, services=[{"name": "a", "kind": "reactor", "rules": [rule]}])
-
+def test_a_reactors_own_command_line_is_a_mistake_of_the_file(tmp_path):
+    action = {"action": "exec", "run": ["/bin/systemctl", "restart", "b"]}
+    rule = {"name": "r", "match": {"type": "a"}, "do": [action]}
     with pytest.raises(InvalidConfiguration, match=r"rules\[0\].do of a starts a systemd unit"):
-        load_with("b")
-    carried_over.write(tmp_path, None)
-    carried_over.settle(load_with("b"))
-    assert [each.code() for each in missing_keys(load_with("b").services)] == ["unit_not_fenced"]
-    with pytest.raises(InvalidConfiguration, match="starts a systemd unit"):
-        load_with("c")
+        loaded(tmp_path, services=[{"name": "a", "kind": "reactor", "rules": [rule]}])
 
 
 @pytest.mark.parametrize("key", ["OnFailure", "OnSuccess"])
@@ -196,9 +191,9 @@ async def test_a_handler_that_outlasts_its_unit_is_named(key, of_handler, is_nam
 
 def test_an_address_that_no_hook_removes_is_named():
     add = ("ip", "-4", "addr", "add", "192.0.2.10/24", "dev", "eth0")
-    [fault] = missing_keys([HookConfig(name="a", on_promote=add)])
+    [fault] = starts([HookConfig(name="a", on_promote=add)])
     assert fault.code() == "address_not_removed"
-    assert missing_keys([HookConfig(name="a", on_promote=add, on_demote=("remove",))]) == []
+    assert starts([HookConfig(name="a", on_promote=add, on_demote=("remove",))]) == []
 
 
 @pytest.mark.parametrize(
@@ -213,7 +208,7 @@ def test_an_address_that_no_hook_removes_is_named():
 )
 def test_the_calls_of_a_script_in_another_language_are_read(tmp_path, text, codes):
     program = script(tmp_path / "app", text, "#!/usr/bin/python3\n")
-    assert [each.code() for each in missing_keys([command(str(program))])] == codes
+    assert [each.code() for each in starts([command(str(program))])] == codes
 
 
 @pytest.mark.parametrize(
@@ -225,19 +220,19 @@ def test_scripts_are_followed_to_any_depth(tmp_path, monkeypatch, call):
     outer = script(tmp_path / "outer", f"{tmp_path}/middle")
     script(tmp_path / "middle", f"{outer} --check\n{call.format(tmp_path)}")
     service = command(str(outer))
-    assert not [*command_faults([service]), *missing_keys([service])]
+    assert not [*command_faults([service]), *starts([service])]
 
-    starts = "systemd-run server\ndocker run shop"
-    script(tmp_path / "inner", starts)
-    script(tmp_path / "library", starts, first_line="")
+    text = "systemd-run server\ndocker run shop"
+    script(tmp_path / "inner", text)
+    script(tmp_path / "library", text, first_line="")
     assert [each.code() for each in command_faults([service])] == ["script_leaves_fence"]
-    assert [each.code() for each in missing_keys([service])] == ["containers_not_fenced"]
+    assert [each.code() for each in starts([service])] == ["containers_not_fenced"]
 
 
 def test_text_that_is_only_printed_starts_nothing(tmp_path):
     usage = script(tmp_path / "start", "echo 'try docker run shop'\nlogger systemctl start a\napp")
     program = script(tmp_path / "app.py", '"""docker run shop"""', "#!/usr/bin/python3\n")
-    assert missing_keys([command(str(usage)), command(str(program))]) == []
+    assert starts([command(str(usage)), command(str(program))]) == []
 
 
 @pytest.mark.parametrize(
@@ -305,3 +300,85 @@ def test_a_command_that_a_unit_runs_too_is_named(monkeypatch, of_unit, of_comman
     monkeypatch.setattr(units, "show", lambda *_: [defaultdict(str, enabled | of_unit)])
     service = CommandConfig(name="app", run=("sleep", "9"), **of_command)
     assert [each.unit for each in command_faults([service])] == ["a.service"] * is_named
+
+
+def places(argv):
+    """Return what each kind of service, with this command, is refused for, and where."""
+    hook = HookConfig(name="a", on_promote=argv, check=argv)
+    service = CommandConfig(name="b", run=argv, before_start=argv)
+    unit = defaultdict(str, Id="c.service", ExecStart=exec_line(" ".join(argv)))
+    faults = [*starts([hook, service]), *command_faults([service]), *unit_faults(unit)]
+    assert all(each.place in str(each) for each in faults)
+    return {each.place for each in faults}
+
+
+LOCAL = ["systemctl restart nginx", "docker compose up -d", "systemd-run server"]
+LOCAL += ["ip address add 192.0.2.10/24 dev eth0"]
+THROUGH_SSH = [
+    "ssh web-1 sudo {}",
+    '/usr/bin/ssh -o BatchMode=yes "$USER"@"$host" {}',
+    "ssh web-1 'cd /srv/shop && {}'",
+    'ssh web-1 "cd \\"$top\\"; {}" | logger',
+    "ssh web-1 '\n  cd /srv/shop\n  {}\n'",
+    "ssh web-1 \\\n  {}",
+    "ssh web-1 sh <<'END'\ncd /srv/shop\n{}\nEND",
+    "cat <<-END | ssh web-1 sh\n\t{}\n\tEND",
+    "for host in a b; do ssh $host 2>&1 {}; done",
+]
+
+
+@pytest.mark.parametrize("local", LOCAL)
+@pytest.mark.parametrize("remote", THROUGH_SSH)
+def test_what_runs_through_ssh_is_not_refused_and_hides_no_later_line(tmp_path, remote, local):
+    text = remote.format(local)
+    job = script(tmp_path / "job", text)
+    assert places((str(job),)) == set()
+
+    script(job, f"{text}\n{local}\n{local}")
+    number = len(text.split("\n")) + 2
+    assert f"at {job}:{number}" in places((str(job),))
+    assert not any(each.endswith(f":{number - 1}") for each in places((str(job),)))
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "ssh web-1 uptime && systemctl restart nginx",
+        "ssh web-1 'uptime'; systemctl restart nginx",
+        'rsync -e "ssh -p 22" a b; systemctl restart "nginx"',
+        "service ssh restart",
+        "systemctl enable ssh --now",
+        "systemctl \\\n  restart nginx",
+    ],
+)
+def test_a_local_start_beside_ssh_is_named_with_its_line(tmp_path, line):
+    job = script(tmp_path / "job", f"# A comment.\n\n{line}")
+    assert places((str(job),)) == {f"at {job}:4"}
+
+
+def test_ssh_may_be_the_program_of_a_service(tmp_path):
+    argv = ("ssh", "web-1", "cd /srv/shop && docker compose up -d")
+    assert places(argv) == set()
+    loaded(tmp_path, services=[{"name": "a", "kind": "command", "run": argv}])
+
+
+def test_a_script_that_runs_only_through_ssh_is_not_read(tmp_path):
+    inner = script(tmp_path / "inner", "systemctl restart nginx")
+    job = script(tmp_path / "job", f"ssh web-1 {inner}\nssh web-1 sh < {inner}")
+    assert places((str(job),)) == places(("ssh", "web-1", str(inner))) == set()
+    script(job, f"ssh web-1 {inner}\n{inner}")
+    assert places((str(job),)) == {f"at {inner}:2"}
+
+
+@pytest.mark.parametrize(
+    ("call", "is_named"),
+    [
+        ('run(["ssh", host, "cd /srv/shop && docker compose up -d"])', False),
+        ('os.system(f"ssh {host} systemctl restart nginx")', False),
+        ('os.system("ssh web-1 uptime; systemctl restart nginx")', True),
+        ('run([\n  "systemctl", "restart", "nginx"])', True),
+    ],
+)
+def test_a_call_in_another_language_is_named_with_its_line(tmp_path, call, is_named):
+    job = script(tmp_path / "job", f'run([\n  "true"])\n{call}', "#!/usr/bin/python3\n")
+    assert places((str(job),)) == ({f"at {job}:4"} if is_named else set())

@@ -1,70 +1,109 @@
-"""A unit with a state directory has to say where its data is."""
+"""Every unit says where its data is. tests/trials/units/test_packaged_data.py has real units."""
 
+import json
+import pwd
 from collections import defaultdict
+from pathlib import Path
 
 import pytest
-from attrs import evolve
 
-from nefia.api.remarks.confinement import UnitDataNotDeclared
-from nefia.config import carried_over, units
-from nefia.config.kinds import missing_keys
+from nefia.base.errors import InvalidConfiguration
+from nefia.config import load, units
+from nefia.config.files.data import DataRules
 from nefia.config.schema.systemd import SystemdConfig
-from nefia.config.upgrade_steps import steps_before_upgrade
-from nefia.services import machine_faults
-from nefia.services.checks import eligibility
-from tests.config.workspace import loaded
+from nefia.config.validation import unit_data
+from nefia.config.validation.findings import Finding
+from tests.config.old_node import node as node
 
-FAULT = UnitDataNotDeclared("shop", ("/var/lib/shop", "/var/lib/mail/out"))
+SHOP = {"name": "shop", "kind": "systemd", "unit": "shop.service"}
 
 
 @pytest.fixture(autouse=True)
-def systemd(monkeypatch):
-    def show(unit, *names):
-        state = "shop mail/out" if unit == "shop.service" else ""
-        return [defaultdict(str, StateDirectory=state)]
-
-    monkeypatch.setattr(units, "show_recent", show)
-
-
-def config_of(directory, more=""):
-    service = f"{{name: shop, kind: systemd, unit: shop.service{more}}}"
-    return loaded(directory, f"state_dir: {directory}\nservices: [{service}]")
+def shown(monkeypatch):
+    """What systemd says of any unit."""
+    properties = defaultdict(str)
+    monkeypatch.setattr(units, "show", lambda *_: [properties])
+    monkeypatch.setattr("nefia.config.validation.services.is_container", lambda: False)
+    return properties
 
 
-def refused(config):
-    return [*machine_faults.of_services(config)]
+def refusal(node, service):
+    with pytest.raises(InvalidConfiguration) as refused:
+        node.load(service)
+    [place] = refused.value.details["places"]
+    return place["key"], place["message"]
 
 
-def test_a_new_unit_is_refused_and_is_a_fault(tmp_path):
-    config = config_of(tmp_path)
-    assert refused(config) == [FAULT]
-    assert eligibility._may_have_remarks(config.services[0])
-    assert eligibility._remarks_on("n1", config.services) == [FAULT]
+def test_a_unit_that_shows_no_sign_of_data_needs_a_key(node):
+    key, said = refusal(node, SHOP)
+    assert key == "services[0].data"
+    assert "shared_data" in said
+    assert "accept_local_data" in said
+    assert "[]" not in said, "people would paste it"
 
 
-@pytest.mark.parametrize("key", ["data: [/var/lib/shop]", "accept_local_data: []"])
-def test_any_of_the_keys_settles_it(tmp_path, key):
-    assert refused(config_of(tmp_path, f", {key}")) == []
+def test_the_refusal_lists_the_directories_before_the_empty_key(node, shown):
+    shown["StateDirectory"] = "shop mail/out"
+    _, said = refusal(node, SHOP)
+    assert said.index("/var/lib/mail/out, /var/lib/shop") < said.index("accept_local_data")
 
 
-def test_a_unit_without_a_state_directory_needs_no_key():
-    assert missing_keys([SystemdConfig(name="web", unit="web.service")]) == []
+@pytest.mark.parametrize("key", ["data", "shared_data", "accept_local_data"])
+@pytest.mark.parametrize("paths", [[], ["/var/lib/shop"]])
+def test_any_of_the_keys_settles_it(node, key, paths):
+    assert node.load(SHOP | {key: paths}).services[0].declared.places == tuple(paths)
 
 
-def test_a_unit_from_before_the_upgrade_goes_on_until_its_settings_change(tmp_path):
-    config = config_of(tmp_path)
-    config.data_dir.mkdir()
-    (config.data_dir / carried_over.LOG_NAME).touch()
-    assert refused(config_of(tmp_path)) == []
-    carried_over.settle(config_of(tmp_path))
-    assert refused(config_of(tmp_path)) == []
-    assert missing_keys(config_of(tmp_path).services) == [FAULT]
-    assert refused(config_of(tmp_path, ", on_failure: retry")) == [FAULT]
+@pytest.mark.parametrize("key", ["data", "shared_data", "accept_local_data"])
+def test_a_wrong_value_is_one_mistake(node, key):
+    assert refusal(node, SHOP | {key: ["shop"]})[0].startswith(f"services[0].{key}")
 
 
-def test_an_upgrade_asks_before_it_moves_such_a_unit(tmp_path):
-    config = config_of(tmp_path)
-    config = evolve(config, cluster=evolve(config.cluster, enabled=True, data_dir=tmp_path))
-    (tmp_path / carried_over.LOG_NAME).touch()
-    [step] = steps_before_upgrade(config)
-    assert step.startswith("Before the upgrade: shop will move")
+def test_a_further_check_is_reported_with_the_missing_key(node):
+    def check(config):
+        yield Finding(("services[0].stop_timeout",), "is missing")
+
+    node.path.write_text(json.dumps({"services": [SHOP]}))
+    with pytest.raises(InvalidConfiguration, match=r"\.data: .*\n.*\.stop_timeout: "):
+        load(node.path, state_dir="/none", environ={}, is_root=False, further_checks=[check])
+
+
+@pytest.mark.parametrize(
+    ("unit", "properties", "likely"),
+    [
+        (
+            "postgresql@15-main.service",
+            {"RequiresMountsFor": "/etc/postgresql/15/main /var/lib/postgresql/15/main"},
+            ["/var/lib/postgresql"],
+        ),
+        (
+            "cache.service",
+            {"ReadWritePaths": "-/var/lib/redis -/var/log/redis -/etc/redis -/srv/absent"},
+            ["/var/lib/redis"],
+        ),
+        ("redis-server.service", {}, ["/var/lib/redis"]),
+        ("mariadb.service", {"User": "mysql"}, ["/var/lib/mysql"]),
+        ("web.service", {"User": "caddy"}, ["/srv/caddy"]),
+        ("kea.service", {"StateDirectory": "kea"}, ["/var/lib/kea"]),
+        ("proxy.service", {"WorkingDirectory": "/var/lib", "RequiresMountsFor": "/var/tmp"}, []),
+    ],
+)
+def test_the_directories_that_look_like_data(shown, monkeypatch, unit, properties, likely):
+    def getpwnam(name):
+        return pwd.struct_passwd((name, "", 1, 1, "", {"caddy": "/srv/caddy"}[name], ""))
+
+    present = ["/var/lib/postgresql/15/main", "/var/lib/redis", "/var/lib/mysql", "/srv/caddy"]
+    present += ["/etc/postgresql/15/main", "/etc/redis", "/var/log/redis", "/var/tmp"]
+    monkeypatch.setattr(pwd, "getpwnam", getpwnam)
+    monkeypatch.setattr(
+        "os.path.isdir", lambda path: any(Path(it).is_relative_to(path) for it in present)
+    )
+    shown.update(properties)
+    assert unit_data.likely_directories(unit) == likely
+
+
+def test_what_a_units_user_owns_is_not_data_for_that_reason(shown):
+    """Debian gives /etc/kea to the user of Kea's unit."""
+    shown["User"] = "nobody"
+    service = SystemdConfig(name="dhcp", unit="kea.service", files=("/etc/kea",))
+    assert DataRules.of([service]).users == {}

@@ -16,8 +16,8 @@ from nefia.node.settings import config_digests
 ROOT = Path(__file__).parents[2]
 QUEUE_WORK = {"kind": "command", "run": ["nefia", "queue", "work", "--queue=q", "--", "true"]}
 COMMAND = {"kind": "command", "run": ["true"]}
-UNIT = {"kind": "systemd", "unit": "jobs.service"}
-PROJECT = {"kind": "compose", "file": "/srv/jobs/compose.yaml"}
+UNIT = {"kind": "systemd", "accept_local_data": [], "unit": "jobs.service"}
+PROJECT = {"kind": "compose", "accept_local_data": [], "file": "/srv/jobs/compose.yaml"}
 DECLARED = {"finishes_jobs": True}
 WORKERS = [
     (QUEUE_WORK, "10s"),

@@ -15,8 +15,9 @@ from typing import Any
 
 import pytest
 
+from nefia.net.call_wire import ALONE
 from nefia.net.channel import MAX_FRAME_BYTES, FrameKind, header
-from nefia.net.handshake import ASK, RAFT, Hello, encode
+from nefia.net.handshake import CALLS, RAFT, Hello, encode
 from nefia.raft.messages import AppendEntries, Message
 from nefia.raft.timing import EPOCH_SHIFT
 from nefia.state.codec import MESSAGES
@@ -30,6 +31,7 @@ from tests.end_to_end.raw_connections import (
 )
 from tests.lab.cluster import Cluster, new_cluster
 from tests.lab.daemon import PATIENT, Daemon
+from tests.lab.raw_calls import call
 from tests.processes import memory_kib, open_files, wait_idle
 from tests.waiting import until
 
@@ -150,19 +152,21 @@ def begin_a_frame(connection: socket.socket, name: str, cluster_id: str) -> None
     send_quietly(connection, beginning)
 
 
-@pytest.mark.parametrize("purpose", [RAFT, ASK])
+@pytest.mark.parametrize("purpose", [RAFT, CALLS])
 def test_large_frames_full_of_small_values_cost_little(cluster: Cluster, purpose: str) -> None:
     """Unbounded, such a message blocks the event loop for 0.8 s and leaves 100 MB behind, and a
     member's request takes 3.3 s."""
     leader = cluster.wait_leader()
     follower = next(daemon for daemon in cluster.daemons if daemon is not leader)
     before, began = memory_kib(leader.pid), leader.status()
-    name, kind, body = {
-        RAFT: ("stranger", FrameKind.MESSAGE, b"\x05\x98" + b"\x01" * 5 + ENTRIES + b"\x00\x01"),
-        ASK: (follower.node_id, FrameKind.REQUEST, b"\x02\x92\x01" + ENTRIES),
+    message = b"\x05\x98" + b"\x01" * 5 + ENTRIES + b"\x00\x01"
+    name, frames = {
+        RAFT: ("stranger", frame(FrameKind.MESSAGE, message)),
+        CALLS: (follower.node_id, call(2, b"\x92\x01" + ENTRIES)),
     }[purpose]
     hello = Hello(
         purpose=purpose,
+        lane=ALONE if purpose == CALLS else 0,
         node_id=name,
         instance_id="",
         cluster_id=began["cluster_id"],
@@ -173,7 +177,7 @@ def test_large_frames_full_of_small_values_cost_little(cluster: Cluster, purpose
             connection.settimeout(15)
             connection.sendall(frame(FrameKind.HANDSHAKE, encode(hello)))
             assert connection.recv(65536), "no welcome"
-            send_quietly(connection, frame(kind, body))
+            send_quietly(connection, frames)
             read_to_the_end(connection)
     ended = leader.status()
     assert ended["garbage"]["connections"] == began["garbage"]["connections"] + WAVES

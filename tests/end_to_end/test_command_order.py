@@ -1,4 +1,4 @@
-"""Real daemons migrate before a command starts, and confine only the commands that are new."""
+"""Real daemons migrate before a command starts, and confine no older command unasked."""
 
 import json
 import shutil
@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from nefia.config.carried_over import FILE_NAME
 from nefia.linux import landlock
+from nefia.migrations.carried_over import FILE_NAME
 from tests.config.pushed_files import as_root, with_namespaces
 from tests.end_to_end.own_disks import machines
 from tests.waiting import at_leisure
@@ -16,6 +16,7 @@ from tests.waiting import at_leisure
 pytestmark = [pytest.mark.end_to_end, as_root, with_namespaces]
 
 LAST_UNCONFINED = "d02d434"
+LAST = "c0ae07d"
 
 
 def command(name, script, **keys):
@@ -24,14 +25,6 @@ def command(name, script, **keys):
 
 def set_services(machine, *services):
     machine.write("nefia/nefia.yaml", json.dumps(machine.settings() | {"services": services}))
-
-
-def status(machine):
-    return json.dumps(machine.call("status"))
-
-
-def record_of(machine):
-    return json.loads((machine.disk / machine.node_id / FILE_NAME).read_text())
 
 
 def shown(machine, name):
@@ -105,9 +98,9 @@ def test_a_command_of_0_9_0_is_never_confined_unasked(workdir, orders):
             (path := orders / f"{name}-{machine.node_id}").unlink(missing_ok=True)
             at_leisure(path.exists, f"{name} writes on {machine.node_id}")
 
-    def upgrade(machine):
+    def upgrade(machine, release=None):
         machine.stop()
-        machine.release = None
+        machine.release = release
         machine.start()
         at_leisure(lambda: (machine.ask("status") or {}).get("leader_id"), "a node leads")
 
@@ -120,33 +113,34 @@ def test_a_command_of_0_9_0_is_never_confined_unasked(workdir, orders):
         first.found([writer("shop", 1)])
         second.join(first)
         push(first, writer("shop", 1))
-        push(first, writer("shop", 2))
-        upgrade(second)
-        push(first, writer("shop", 3), writer("late", 1))
-        writes(second, "shop-3", "late-1")
-        upgrade(first)
+        for each in (second, first):
+            upgrade(each, LAST)
         for each in (first, second):
             at_leisure((each.disk / each.node_id / FILE_NAME).exists, "it has made its record")
-        at_leisure(lambda: "data_not_declared" in status(first), "status asks for the key")
+
+        second.release = None
+        assert "services[0].data" in second.refused("config", "check")
+        second.stop()
+        assert "services[0].data" in second.refused("daemon")
+        second.release = LAST
+        second.start()
+        declared = writer("shop", 2) | {"accept_local_data": [str(orders)]}
+        push(first, declared)
+        at_leisure(lambda: "accept_local_data" in json.dumps(second.settings()), "it has the key")
+        upgrade(second)
+        at_leisure(
+            lambda: not any(it.cli("status", "--check").returncode for it in (first, second)),
+            "the two releases show no drift",
+        )
+        upgrade(first)
         joined.join(first)
-        writes(joined, "shop-3", "late-1")
+        writes(joined, "shop-2")
 
-        set_services(first, writer("shop", 4))
-        assert "must say where its data is" in first.refused("config", "push", "--yes")
-        push(first, writer("shop", 4) | {"accept_local_data": [str(orders)]})
-        writes(joined, "shop-4")
-        at_leisure(lambda: "data_not_declared" not in status(first), "status is content")
+        assert "services[0].data" in first.refused("config", "rollback", "1", "--yes")
+        set_services(first, writer("shop", 2))
+        assert "services[0].data" in first.refused("config", "push", "--yes")
 
-        # A machine that is set up by hand begins with an empty record.
-        joined.stop()
-        (joined.disk / joined.node_id / FILE_NAME).write_text("{}")
-        joined.start()
-        at_leisure(lambda: "shop" in record_of(joined), "it has learned of the old command")
-        first.ok("config", "rollback", "1", "--yes")
-        for each in (joined, first, second):
-            writes(each, "shop-1")
-
-        set_services(first, writer("shop", 1), writer("new", 1) | {"on_failure": "retry"})
+        set_services(first, declared, writer("new", 1) | {"on_failure": "retry"})
         said = first.refused("config", "push", "--yes")
         assert "Permission denied" in said
         assert "data, shared_data or accept_local_data" in said

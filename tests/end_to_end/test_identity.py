@@ -15,15 +15,16 @@ import pytest
 from attrs import frozen
 
 from nefia.base.errors import NefiaError
-from nefia.net.channel import FrameKind, header
-from nefia.net.handshake import ASK, Hello, Rejection
-from nefia.node.replication.forwarding import Forwarded
+from nefia.net.call_wire import ALONE
+from nefia.net.handshake import CALLS, Hello, Rejection
+from nefia.node.replication.forwarding import ACTION, Forwarded
 from nefia.tls.certificates import KeyPair
 from nefia.tls.invitation import vouch_for
 from nefia.tls.keystore import TlsFiles
 from tests.end_to_end.tls_matrix import SECONDS, one_handshake, send
 from tests.lab.cluster import new_cluster
 from tests.lab.daemon import PATIENT, Daemon, certified
+from tests.lab.raw_calls import call
 from tests.tls.certificates import Recipe, signer
 from tests.waiting import until
 
@@ -76,7 +77,8 @@ EXPECTED = (
 def ask_as(node_id: str, files: TlsFiles, leader: Daemon, action: str, **params: object) -> str:
     """Return the leader's answer to a request on the Raft port."""
     hello = Hello(
-        purpose=ASK,
+        purpose=CALLS,
+        lane=ALONE,
         node_id=node_id,
         instance_id="",
         cluster_id=leader.status()["cluster_id"],
@@ -96,7 +98,7 @@ def ask_as(node_id: str, files: TlsFiles, leader: Daemon, action: str, **params:
         if isinstance(answer, Rejection):
             return answer.message
         body = Forwarded("", [json.dumps({"action": action, **params}).encode()]).encode()
-        connection.sendall(header(FrameKind.REQUEST, body) + body)
+        connection.sendall(call(ACTION.number, body))
         return connection.recv(1 << 16).decode(errors="replace")
 
 

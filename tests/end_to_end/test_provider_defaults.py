@@ -88,20 +88,15 @@ def test_with_a_plain_block_a_blocked_account_loses_its_access(tmp_path):
         at_leisure(lambda: hub.state_of_anna() == "refused", "Anna is refused")
 
 
-def test_a_plain_block_of_0_9_0_locks_nobody_out_until_it_names_recheck(tmp_path):
+def test_a_plain_block_of_0_9_0_is_refused_until_it_names_recheck(tmp_path):
     with hub_at(tmp_path, "d02d434") as hub:
         assert hub.sign_in() == (False, True)
         hub.node.release = None
-        assert "recheck: 1h" in hub.node.cli("config", "check").stderr
-        hub.restart()
-        at_leisure(lambda: "recheck_undecided" in hub.codes(), "status has the fault")
-        assert hub.node.call("recheck_list")["people"] == []
-        assert hub.sign_in() == (False, True)
+        assert "recheck: 1h" in hub.node.refused("config", "check")
 
         hub.configure(recheck="1h")
-        hub.node.reload()
+        hub.restart()
         at_leisure(lambda: "recheck_sign_in_due" in hub.codes(), "Anna has to sign in")
-        at_leisure(lambda: "recheck_undecided" not in hub.codes(), "the fault ends")
         assert hub.sign_in() == (True, True)
 
 

@@ -108,47 +108,35 @@ def test_a_name_for_a_public_address_is_refused_by_the_check_and_by_init(tmp_pat
         at_leisure(lambda: "public_name" in codes(node), "status has the fault")
 
 
-def test_members_from_before_the_upgrade_stay_connected_with_a_fault(tmp_path):
+def test_an_upgrade_is_refused_while_older_members_use_public_addresses(tmp_path):
+    """Only a cluster that was made before 0.10.0 can have such members."""
+
+    def upgrade(machine, release):
+        machine.release = release
+        with faults.stop(machine):
+            pass
+        site.cluster.wait_healthy()
+
     with Site(tmp_path, namespaces(release="d02d434")) as site:
-        old = [*site.machines]
-        for machine in old:
+        for machine in site.machines:
             add_public_address(machine)
             send_from_public_address(machine)
         site.cluster.form()
-        for machine in old:
+        for machine in site.machines:
+            upgrade(machine, "c0ae07d")
+        for machine in site.machines:
+            at_leisure(lambda it=machine: "public_members" in codes(it), "0.10.0 has the fault")
             machine.release = None
-            machine.ok("config", "check")
-            assert "public_members" not in set().union(*map(codes, old)), "it would stop an upgrade"
-            with faults.stop(machine):
-                pass
-            site.cluster.wait_healthy()
-        at_leisure(lambda: all("public_members" in codes(it) for it in old), "each has the fault")
-
-        # The exception outlasts a crash, and is for nobody else.
-        with faults.kill(site.leader()):
-            site.leader()
-        leader = site.cluster.wait_healthy()
-        stranger = site.add_machine(kind=namespaces())
-        add_public_address(stranger)
-        stranger.configure(cluster=OPTED_OUT)
-        start(stranger)
-        assert "is a public address" in leader.refused(*adding(stranger, public_ip(stranger)))
-        stranger.stop()
-
-        for machine in old:
+            assert "tls_enabled: false" in machine.refused("config", "check")
             machine.configure(cluster=OPTED_OUT)
-            with faults.stop(machine):
-                pass
-            site.cluster.wait_healthy()
-            assert "public_members" not in codes(machine)
+            machine.ok("config", "check")
+        for machine in site.machines:
+            upgrade(machine, None)
 
 
-def test_a_datagram_from_a_public_address_counts_only_for_an_older_member():
-    public = PublicAddresses()
-    public.refuse_except({"node-2": "its-instance"})
-    assert not public.admit("11.0.0.3", "node-2", "another-instance", "accepted")
-    assert public.admit("11.0.0.2", "node-2", "its-instance", "accepted")
-    sources = "11.0.0.2", "11.0.0.3", "10.0.0.4"
+def test_a_datagram_from_a_public_address_is_dropped():
+    public = PublicAddresses(are_refused=True)
+    sources = "11.0.0.2", "10.0.0.4"
     heard = []
 
     async def take(data):
@@ -156,7 +144,7 @@ def test_a_datagram_from_a_public_address_counts_only_for_an_older_member():
         return True
 
     async def scene():
-        port = DatagramPort(TrioNodeClock(), take, public.admits_datagram)
+        port = DatagramPort(TrioNodeClock(), take, public.allows)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(port.listen, "127.0.0.1:9700")
             await trio.testing.wait_all_tasks_blocked(0.01)
@@ -170,4 +158,4 @@ def test_a_datagram_from_a_public_address_counts_only_for_an_older_member():
     with Host() as host:
         host.shell(*(f"ip address add {each}/32 dev lo" for each in sources))
         host.call(trio.run, scene)
-    assert heard == ["11.0.0.2", "10.0.0.4"]
+    assert heard == ["10.0.0.4"]

@@ -95,6 +95,9 @@ def test_a_rollback_to_a_version_with_data_brings_back_only_the_code(workdir, ow
     with machines(workdir, 2) as (_, (leader, standby)):
         leader.release = standby.release = LAST_WITHOUT_THE_RULE
         service = shop_of(leader, **({"user": "nobody"} if owned else {}))
+        # A command of that release lacks a key that it now needs, so no rollback could reach it.
+        del service["run"]
+        service |= {"kind": "hook", "on_promote": script(leader, "web", 'echo "serving $VERSION"')}
         leader.write("shop/media/a.jpg", "a")
         orders(leader, 2)
         shop = leader.disk / "shop"
@@ -108,14 +111,11 @@ def test_a_rollback_to_a_version_with_data_brings_back_only_the_code(workdir, ow
         orders(leader, 3)
         leader.write("shop/media/b.jpg", "b")
 
-        standby.stop()
-        standby.release = None
-        standby.start()
-        at_leisure(lambda: (standby.ask("status") or {}).get("leader_id"), "a node leads")
-        assert "upgrade all members" in standby.refused("config", "rollback", "--yes")
-        leader.stop()
-        leader.release = None
-        leader.start()
+        for each in (standby, leader):
+            each.stop()
+        for each in (standby, leader):
+            each.release = None
+            each.start()
         for each in (leader, standby):
             at_leisure(lambda it=each: level_of(it) >= SAFE_DEFAULTS_LEVEL, "all are upgraded")
 

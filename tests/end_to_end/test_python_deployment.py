@@ -85,7 +85,7 @@ def test_no_planned_move_runs_the_old_script(workdir):
         at_leisure(lambda: first.runs_services() or third.runs_services(), "it has handed over")
 
 
-@pytest.mark.parametrize("release", [None, "d02d434"])
+@pytest.mark.parametrize("release", [None, "c0ae07d"])
 def test_bytecode_is_no_drift_and_an_edited_module_is_copied(workdir, release):
     with machines(workdir, 2) as (cluster, (first, second)):
         first.release = release

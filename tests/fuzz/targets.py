@@ -22,7 +22,7 @@ from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.net import handshake
 from nefia.net.channel import MAX_HELLO_BYTES, FrameKind, FrameReader, header
 from nefia.net.datagram_keys import KEY_BYTES, ReceivingKey, SendingKey, claimed_sender
-from nefia.net.handshake import ASK, PROBE, RAFT, ClusterView, Hello, Welcome
+from nefia.net.handshake import CALLS, PROBE, RAFT, ClusterView, Hello, Welcome
 from nefia.provisioning.invitations import Question
 from nefia.provisioning.push import messages as push
 from nefia.raft.configuration import Member
@@ -116,7 +116,7 @@ def handshakes() -> tuple[bytes, ...]:
         address="10.99.0.1:9700",
     )
     values: tuple[handshake.Handshake, ...] = (
-        *(evolve(hello, purpose=purpose) for purpose in (RAFT, ASK, PROBE)),
+        *(evolve(hello, purpose=purpose) for purpose in (RAFT, CALLS, PROBE)),
         welcome,
         evolve(welcome, view=view),
         handshake.Rejection("busy", "not now"),

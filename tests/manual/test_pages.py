@@ -49,7 +49,15 @@ FOREIGN_NAMES = {
     *("accept_redirects", "fq_codel"),
     *("oom_score_adj", "stop_grace_period", "NEFIA_IMAGE", "NEFIA_OOM_SCORE_ADJ"),
 }
-REMOVED_NAMES = {"docs/operate/upgrading.md": {"path_not_root_only"}}
+REMOVED_NAMES = {
+    "docs/operate/upgrading.md": {
+        "data_not_declared",
+        "recheck_undecided",
+        "project_not_fenced",
+        "compose_key_unsupported",
+        "read_only_volume_undeclared",
+    }
+}
 
 
 def shown_commands(page):

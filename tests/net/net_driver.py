@@ -16,7 +16,6 @@ from nefia.net.datagrams import DatagramPort
 from nefia.net.handshake import ClusterView, Hello, LocalIdentity, Welcome
 from nefia.net.interfaces import Level, PeerTarget, SnapshotSink
 from nefia.net.mesh import Mesh
-from nefia.net.old_calls import FIRST_UNTAGGED
 from nefia.net.trust import Trust
 from nefia.raft.entries import Entry
 from nefia.raft.messages import AppendEntries, Message, TimeoutNow
@@ -29,7 +28,7 @@ TIMEOUT_SECONDS = 10.0
 """The transport timeout."""
 LANES = 2
 """The lanes to each peer, unless `max_pool` is smaller."""
-ECHO = Call(FIRST_UNTAGGED, RAW, RAW, level=1, changes=True, max_bytes=2_000_000)
+ECHO = Call(32, RAW, RAW, level=1, changes=True, max_bytes=2_000_000)
 POLL = Call(40, RAW, RAW, level=1, waits=True, max_running=100)
 LONE = Call(14, RAW, RAW, level=1, alone=True, max_bytes=20_000)
 """`Recorder.perform` answers these three."""

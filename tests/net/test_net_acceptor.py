@@ -16,7 +16,7 @@ from nefia.base.clock import LOG_THROTTLE_SECONDS, MAX_THROTTLED_MESSAGES, TrioN
 from nefia.base.errors import OtherCluster
 from nefia.base.streams import MAX_PENDING_HANDSHAKES
 from nefia.net.acceptor import (
-    MAX_ASKS_PER_PEER,
+    MAX_CALL_CONNECTIONS,
     MAX_STRANGERS,
     MAX_UNFINISHED_BYTES,
     MEMBER_ROUND_BYTES,
@@ -31,10 +31,9 @@ from nefia.net.channel import (
     header,
 )
 from nefia.net.handshake import (
-    ASK,
+    CALLS,
     PROBE,
     RAFT,
-    WAIT,
     Handshake,
     Hello,
     Rejection,
@@ -179,7 +178,7 @@ async def test_a_lane_that_falls_silent_is_closed_at_the_timeout(
 async def test_a_request_connection_without_a_request_is_closed_at_the_timeout(
     autojump_clock: MockClock, here: Here
 ) -> None:
-    channel = await here.enter(hello_of("peer", ASK))
+    channel = await here.enter(hello_of("peer", CALLS))
     await ends(channel)
     assert trio.current_time() == pytest.approx(TIMEOUT_SECONDS, abs=0.1)
 
@@ -257,20 +256,14 @@ async def test_a_peer_has_one_connection_a_lane(autojump_clock: MockClock, here:
 
 
 async def test_the_requests_of_a_peer_are_bounded(autojump_clock: MockClock, here: Here) -> None:
-    async def never(peer: str, request: bytes) -> bytes:
-        await trio.sleep_forever()
-        raise AssertionError
-
-    here.node.events.answering = never
     here.node.mesh.set_peers({"peer": PeerTarget("nowhere:1")})
-    for _ in range(MAX_ASKS_PER_PEER):
-        channel = await here.enter(hello_of("peer", ASK))
-        await channel.send(FrameKind.REQUEST, b"?")
+    for _ in range(MAX_CALL_CONNECTIONS):
+        await here.enter(hello_of("peer", CALLS))
     await trio.sleep(0.01)
-    _, answer = await here.say(hello_of("peer", ASK))
+    _, answer = await here.say(hello_of("peer", CALLS))
     assert isinstance(answer, Rejection)
     assert answer.code == "busy"
-    await here.enter(hello_of("other", ASK))
+    await here.enter(hello_of("other", CALLS))
 
 
 @pytest.mark.parametrize(
@@ -477,14 +470,3 @@ async def test_small_messages_of_strangers_take_turns(
             await here.dial(header(FrameKind.HANDSHAKE, hello) + hello + many)
         await eventually(lambda: rounds.done.total() == 80 * MAX_BATCH_FRAMES)
     assert rounds.most == MAX_BATCH_FRAMES
-
-
-@pytest.mark.parametrize(("purpose", "size_bytes"), [(WAIT, 8 << 10), (ASK, 4 << 20)])
-async def test_an_oversized_request_is_not_waited_for(
-    autojump_clock: MockClock, here: Here, purpose: str, size_bytes: int
-) -> None:
-    """A member may have a thousand waiting connections."""
-    hello = encode(hello_of("peer", purpose))
-    begun = header(FrameKind.REQUEST, bytes(size_bytes))
-    await ends(await here.dial(header(FrameKind.HANDSHAKE, hello) + hello + begun))
-    assert "are allowed" in str(here.reasons("garbage"))

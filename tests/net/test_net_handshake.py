@@ -18,7 +18,7 @@ from nefia.base.errors import (
 )
 from nefia.net.channel import MAX_HELLO_BYTES
 from nefia.net.handshake import (
-    ASK,
+    CALLS,
     MAX_ADDRESS_CHARACTERS,
     MAX_LANES,
     PROBE,
@@ -133,7 +133,7 @@ def test_a_wiped_node_without_a_cluster_is_not_adopted_by_the_cluster_that_knew_
 
 def test_two_nodes_without_a_cluster_have_nothing_to_say_but_may_probe() -> None:
     waiting = evolve(ME, cluster_id="")
-    for purpose, answered in ((RAFT, False), (ASK, False), (PROBE, True)):
+    for purpose, answered in ((RAFT, False), (CALLS, False), (PROBE, True)):
         hello = evolve(HELLO, purpose=purpose, cluster_id="")
         assert (check_hello(hello, waiting, "") is None) is answered
 

@@ -1,18 +1,14 @@
-"""A peer below the oldest feature level is refused, and one of the previous release is served."""
+"""A peer below the oldest feature level is refused."""
 
 import pytest
 import trio
 from attrs import evolve
 
-from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import NewerFormat
 from nefia.base.feature_levels import OLDEST_LEVEL
 from nefia.net import handshake
-from nefia.net.channel import FrameKind
-from nefia.net.dialer import reach
-from nefia.net.interfaces import DialContext
 from nefia.state.codec import Malformed
-from tests.net.net_driver import LANES, LONE, connect, small
+from tests.net.net_driver import LANES, small
 from tests.waiting import eventually
 
 
@@ -43,27 +39,6 @@ async def test_an_old_cluster_is_still_discovered(autojump_clock, meshes):
     old.me = evolve(old.me, features=OLDEST_LEVEL - 1)
     await meshes.start(new, old)
     assert (await new.mesh.look(old.address, "old", 5)).view
-
-
-async def test_a_call_on_a_connection_of_its_own_is_answered(autojump_clock, meshes):
-    """0.9.0 calls like this until its first lane is up."""
-    one, two = meshes.nodes("one", "two")
-    one.me = evolve(one.me, features=OLDEST_LEVEL)
-    await connect(meshes.nursery, one, two)
-    context = DialContext(
-        clock=TrioNodeClock(),
-        network=one.network,
-        local=lambda: one.me,
-        trust=lambda: one.trust,
-    )
-    tag = bytes([LONE.number])
-    for request, answer in ((b"root\nhi", b"answer to root\nhi"), (tag, tag + b"answer to ")):
-        channel, _ = await reach(
-            context, two.address, one.hello(handshake.ASK), trio.current_time() + 5
-        )
-        await channel.send(FrameKind.REQUEST, request)
-        assert (await channel.receive_one()).body == answer
-        await channel.close()
 
 
 def test_a_build_id_cannot_steer_a_terminal():

@@ -9,8 +9,9 @@ import trio
 
 from nefia.api.remarks import causes
 from nefia.api.remarks.node import VirtualIpOnOtherLink
-from nefia.api.remarks.public_addresses import PublicMembers, PublicName
+from nefia.api.remarks.public_addresses import PublicName
 from nefia.api.remarks.tasks import DeadTasksDropped
+from nefia.api.remarks.unfenced import UnitNotFenced
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import CannotServe, PeerUnreachable
 from nefia.config.push.uncopied import IMAGE
@@ -71,9 +72,9 @@ def test_each_further_dropped_task_is_news():
 
 def test_of_the_faults_only_those_of_the_machine_can_be_ignored():
     conditions = Conditions(CLOCK, read_facts=None)
-    conditions.ignored = {PublicName.code(), PublicMembers.code()}
+    conditions.ignored = {PublicName.code(), UnitNotFenced.code()}
     of_machine = PublicName("cluster.bind_addr", "node-1.example", "11.0.0.1").coded()
-    other = PublicMembers({"n2": "11.0.0.2"}).coded()
+    other = UnitNotFenced("app", "run").coded()
     assert conditions._unless_ignored(of_machine).level == "ignored"
     assert conditions._unless_ignored(other).level == "fault"
 

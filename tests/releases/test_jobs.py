@@ -1,4 +1,4 @@
-"""Workers and dead tasks while a cluster of 0.9.0 is upgraded."""
+"""Workers and dead tasks while a cluster of 0.10.0 is upgraded."""
 
 import pytest
 
@@ -9,7 +9,7 @@ from tests.waiting import at_leisure
 
 pytestmark = [pytest.mark.end_to_end, as_root, with_namespaces]
 
-FORGETS_DEAD_TASKS = "d02d434"
+LAST = "c0ae07d"
 WORKER = {"name": "jobs", "kind": "command", "run": ["sleep", "infinity"], "finishes_jobs": True}
 
 
@@ -31,7 +31,7 @@ def names_dead_task(node):
 
 def test_an_upgrade_shows_no_drift_and_keeps_a_dead_task(workdir):
     with machines(workdir, 2) as (cluster, (old, new)):
-        old.release = new.release = FORGETS_DEAD_TASKS
+        old.release = new.release = LAST
         old.found([WORKER])
         new.join(old)
         cluster.lead_with(old)
@@ -39,13 +39,13 @@ def test_an_upgrade_shows_no_drift_and_keeps_a_dead_task(workdir):
         run_task(old, "invoice 2", "queue_ack")
 
         upgrade(new)
-        for leader, stop_ms in ((new, 601_000), (old, 11_000)):
+        for leader in (new, old):
             cluster.lead_with(leader)
             at_leisure(
                 lambda: not any(it.cli("status", "--check").returncode for it in (old, new)),
                 "no drift",
             )
-            assert [each["stop_timeout_ms"] for each in leader.status()["services"]] == [stop_ms]
+            assert [each["stop_timeout_ms"] for each in leader.status()["services"]] == [601_000]
 
         upgrade(old)
         cluster.wait_healthy()

@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.end_to_end, pytest.mark.release]
 TASKS = 20_000
 
 
-@pytest.mark.parametrize("release", [None, "d02d434"])
+@pytest.mark.parametrize("release", [None, "c0ae07d"])
 def test_each_task_is_pushed_once(tmp_path, release):
     cluster = new_cluster(tmp_path, raft=PATIENT)
     for daemon in cluster.daemons:

@@ -13,7 +13,8 @@ from tests.waiting import at_leisure
 pytestmark = [pytest.mark.end_to_end, as_root, with_namespaces]
 
 LENIENT_RELEASE = "d02d434"
-IDLE = {"name": "idle", "kind": "command", "run": ["sleep", "infinity"]}
+CLOCK = {"name": "clock", "kind": "command", "run": ["sleep", "infinity"]}
+IDLE = {"name": "idle", "kind": "hook", "on_promote": ["true"]}
 
 
 def open_reactor():
@@ -30,17 +31,20 @@ def add_token(machine):
     machine.config.write_text(json.dumps(settings))
 
 
-def upgrade(machine):
-    assert machine.stop() == 0
-    machine.release = None
-    machine.start()
+def upgrade(*machines):
+    """0.9.0 does not run beside this version, so all stop at once."""
+    for each in machines:
+        assert each.stop() == 0
+    for each in machines:
+        each.release = None
+        each.start()
 
 
 def test_a_backup_restores_and_names_what_to_correct(workdir):
     with machines(workdir, 1) as (_, [node]):
         node.write("site/page", "page")
         node.release = LENIENT_RELEASE
-        node.found([IDLE | {"files": [f"{node.seen}/site"]}, open_reactor()])
+        node.found([CLOCK | {"files": [f"{node.seen}/site"]}, open_reactor()])
         node.ok("config", "push", "--yes")
         node.ok("kv", "put", "orders", "17")
         node.write("phrase", "six words are a good passphrase", 0o600)
@@ -54,13 +58,18 @@ def test_a_backup_restores_and_names_what_to_correct(workdir):
         restored = node.cli("restore", *backup, "--yes", "-o", "json")
 
         assert restored.returncode == 0, restored.stderr
-        [mistake] = json.loads(restored.stdout)["mistakes"]
+        of_command, mistake = json.loads(restored.stdout)["mistakes"]
+        assert "services[0].data" in of_command
         assert "token_file" in mistake
-        assert f"does not start until you have corrected this:\n{mistake}" in restored.stderr
+        assert f"does not start until you have corrected this:\n{of_command}" in restored.stderr
         assert node.tree("site") == {"page": "page"}
         assert "token_file" in node.refused("daemon")
 
         add_token(node)
+        assert "services[0].data" in node.refused("daemon")
+        settings = node.settings()
+        settings["services"][0]["accept_local_data"] = []
+        node.config.write_text(json.dumps(settings))
         node.start()
         at_leisure(node.runs_services, "the restored node runs the services")
         assert node.ok("kv", "get", "orders").strip() == "17"
@@ -75,9 +84,8 @@ def test_a_kept_version_is_shown_but_does_not_come_back(workdir):
         first.ok("config", "push", "--yes")
         add_token(first)
         first.ok("config", "push", "--yes")
-        for each in (second, first):
-            upgrade(each)
-            cluster.wait_healthy()
+        upgrade(second, first)
+        cluster.wait_healthy()
         before = [each.config.read_text() for each in (first, second)]
 
         assert second.versions()[:2] == ["2", "1"]
@@ -118,7 +126,7 @@ def test_the_new_command_operates_an_old_daemon_whose_file_it_refuses(workdir):
 
         first.release = None
 
-        assert "token_file" in first.refused("config", "check")
+        assert "one release at a time" in first.refused("config", "check")
         for command in ("status", "why", "members", "service list", "config history"):
             first.ok(*command.split())
         first.ok("cluster", "transfer-leader", "--to", second.node_id)

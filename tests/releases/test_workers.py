@@ -14,7 +14,7 @@ from tests.waiting import at_leisure
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.release]
 
-LAST = "d02d434"
+LAST = "c0ae07d"
 TASKS = 40
 WORKER = """
 import sys, nefia

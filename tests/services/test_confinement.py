@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from nefia.config.schema.service_base import Origin
 from nefia.config.schema.services import CommandConfig, HookConfig
 from nefia.guard import sandbox
 from nefia.linux import landlock
@@ -73,13 +72,11 @@ async def test_a_command_writes_only_what_it_declares(tmp_path, lasting):
     allowed = [
         *declaring,
         writer("temporary", tmp_path),
-        writer("old", lasting, origin=Origin.CARRIED_OVER),
         writer("development", lasting, is_in_development=True, accept_local_data=()),
     ]
     refused = [
         writer("new", lasting),
         writer("neighbour", lasting, data=(str(lasting / "data"),)),
-        writer("old-with-key", lasting, origin=Origin.CARRIED_OVER, accept_local_data=()),
     ]
     said = await outputs(tmp_path, *allowed, *refused)
     assert said == [everything] * len(allowed) + ["<>"] * len(refused)
@@ -107,7 +104,6 @@ def test_only_a_confined_commands_refused_write_names_the_keys(error):
     hint = kind_of(saying("")).failure_hint
     assert "data, shared_data or accept_local_data" in hint(error)
     assert hint("exit code 1: ModuleNotFoundError: No module named 'stripe'") == ""
-    assert kind_of(saying("", origin=Origin.CARRIED_OVER)).failure_hint(error) == ""
 
 
 def test_sqlite_of_a_confined_command_does_not_blame_the_unit():

@@ -30,7 +30,10 @@ def _places(tmp_path: Path, drop_ins: None, monkeypatch: pytest.MonkeyPatch) -> 
 
 def loaded(tmp_path: Path, *services: dict) -> tuple:
     path = tmp_path / "nefia.yaml"
-    named = [{"name": f"s{n}", "kind": "systemd"} | each for n, each in enumerate(services)]
+    named = [
+        {"name": f"s{n}", "kind": "systemd", "accept_local_data": []} | each
+        for n, each in enumerate(services)
+    ]
     path.write_text(json.dumps({"services": named}))
     return load(path, state_dir=tmp_path, environ={}, is_root=False).services
 

@@ -12,8 +12,9 @@ from pathlib import Path
 from typing import Any
 
 from nefia.base.text import parse_address
+from nefia.net.call_wire import ALONE
 from nefia.net.channel import FrameKind
-from nefia.net.handshake import RAFT, WAIT, Hello, encode
+from nefia.net.handshake import CALLS, RAFT, Hello, encode
 from tests.end_to_end.raw_connections import admin, frame
 from tests.lab.cluster import Cluster, new_cluster
 from tests.lab.daemon import Daemon
@@ -86,6 +87,7 @@ class Target:
         """Return a connection to the leader's Raft port, after the handshake."""
         hello = Hello(
             purpose=purpose,
+            lane=ALONE if purpose == CALLS else 0,
             node_id=name,
             instance_id="",
             cluster_id=self.cluster_id,
@@ -100,8 +102,8 @@ class Target:
     def strangers(self, count: int) -> list[socket.socket]:
         return [self.caller(f"stranger-{number}", RAFT) for number in range(count)]
 
-    def members(self, count: int, purpose: str = WAIT) -> list[socket.socket]:
-        return [self.caller(self.follower.node_id, purpose) for _ in range(count)]
+    def members(self, count: int) -> list[socket.socket]:
+        return [self.caller(self.follower.node_id, CALLS) for _ in range(count)]
 
     def beacons(self, count: int) -> list[socket.socket]:
         address = until(lambda: running_reactor(self.leader), "it runs")["detail"]["listen"]

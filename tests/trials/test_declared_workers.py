@@ -80,7 +80,12 @@ class Shop:
     def _form(self, run: tuple[str, ...], unit_keys: str, **keys: bool) -> Machine:
         slow = command("slow", *run)
         if self._kind == "systemd":
-            slow = {"name": "slow", "kind": "systemd", "unit": "slow.service"}
+            slow = {
+                "name": "slow",
+                "kind": "systemd",
+                "accept_local_data": [],
+                "unit": "slow.service",
+            }
             for machine in self._site.machines:
                 self._install(machine, f"[Service]\nExecStart={shlex.join(run)}\n{unit_keys}")
         app = command("app", "sh", "-c", APP, self._directory, "sleep", "1000")

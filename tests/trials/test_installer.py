@@ -256,8 +256,8 @@ def test_an_upgrade_replaces_all_processes_and_deletes_the_old_version(site: Sit
     assert not started & invocations(site), "an old daemon or guard still runs"
 
 
-def test_an_upgrade_that_would_move_a_command_needs_a_yes(site: Site):
-    """Without its record of carried-over services, a node passes for one of 0.9.0."""
+def test_an_upgrade_that_would_confine_a_command_unasked_is_refused(site: Site):
+    """Without its record of older services, a node passes for one of 0.9.0."""
     machine = follower(site)
     record = "/var/lib/nefia/carried-over.json"
     ledger = "services:\n  - {name: ledger, kind: command, run: [sleep, infinity]}\n"
@@ -265,9 +265,10 @@ def test_an_upgrade_that_would_move_a_command_needs_a_yes(site: Site):
     edit(machine, "services:\n", ledger)
     started = invocations(site)
 
-    assert "Before the upgrade: ledger will move" in machine.type(SCRIPT, fails=True)
+    assert "services[0].data" in machine.type(f"{SCRIPT} --yes", fails=True)
     assert invocations(site) == started
 
+    edit(machine, "{name: ledger,", "{name: ledger, accept_local_data: [],")
     machine.type(f"{SCRIPT} --yes")
     assert invocations(site) != started
 

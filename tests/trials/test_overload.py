@@ -16,11 +16,14 @@ import pytest
 from nefia.admin.client import AdminClient
 from nefia.base.errors import NefiaError
 from nefia.base.text import parse_address
+from nefia.net.acceptor import MAX_CALL_CONNECTIONS
 from nefia.net.channel import MAX_FRAME_BYTES, FrameKind
-from nefia.net.handshake import ASK, RAFT, WAIT, Hello, Welcome, decode, encode
+from nefia.net.handshake import CALLS, RAFT, Hello, Welcome, decode, encode
+from nefia.node.replication.forwarding import ACTION
 from nefia.raft.messages import PreVote
 from nefia.state.codec import MESSAGES
 from tests.end_to_end.raw_connections import ENTRIES, frame
+from tests.lab.raw_calls import call
 from tests.processes import free_ports
 from tests.trials.overload import FLOOD_SECONDS, Target, all_at_once, flood, line, withstood
 
@@ -203,7 +206,7 @@ def test_it_withstands_many_entries(target: Target) -> None:
 
 @withstood
 def test_it_withstands_many_digests(target: Target) -> None:
-    flood(target.members(4, ASK), frame(FrameKind.REQUEST, b"\x02\x92\x01" + ENTRIES))
+    flood(target.members(4), call(2, b"\x92\x01" + ENTRIES))
 
 
 @withstood
@@ -261,24 +264,24 @@ def test_it_withstands_unfinished_frames(target: Target) -> None:
 @withstood
 def test_it_withstands_unfinished_of_guests(target: Target) -> None:
     lanes = dialled_back(target)
-    flood(lanes + [target.caller(f"guest-{n % 16}", WAIT) for n in range(128)], UNFINISHED)
+    flood(lanes + [target.caller(f"guest-{n % 16}", CALLS) for n in range(128)], UNFINISHED)
 
 
 @withstood
 def test_it_withstands_unfinished_of_members(target: Target) -> None:
-    flood(target.members(128), UNFINISHED)
+    flood(target.members(MAX_CALL_CONNECTIONS), UNFINISHED)
 
 
 @withstood
 def test_it_withstands_long_requests(target: Target) -> None:
     request = line("queue_push", payload=[[]] * 45_000, priority="x").strip()
-    all_at_once(target.members(100), frame(FrameKind.REQUEST, request))
+    all_at_once(target.members(MAX_CALL_CONNECTIONS), call(ACTION.number, request))
 
 
 @withstood
 def test_it_withstands_long_readiness(target: Target) -> None:
     body = b"\x03" + msgspec.msgpack.encode(["", 1, True, [""] * 8_000_000])
-    flood(target.members(1, ASK), frame(FrameKind.REQUEST, body))
+    flood(target.members(1), call(body[0], body[1:]))
 
 
 @withstood
@@ -287,7 +290,7 @@ def test_it_withstands_absurd_questions(target: Target) -> None:
     bodies = [b"\x01" + msgspec.msgpack.encode([a, b, 1]) for a in numbers for b in numbers]
     bodies += [b"\x03" + msgspec.msgpack.encode(["", each, True, []]) for each in numbers]
     for body in bodies:
-        [member] = target.members(1, ASK)
-        member.sendall(frame(FrameKind.REQUEST, body))
+        [member] = target.members(1)
+        member.sendall(call(body[0], body[1:]))
         member.recv(65536)
         target.leader.call("members")

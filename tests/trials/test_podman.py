@@ -41,7 +41,7 @@ MORE_SERVICES = """
         match: {type: "nefia.*"}
         do: [{action: exec, run: [touch, /tmp/heard], user: nobody}]
 """
-UNIT = "\n  - {name: web, kind: systemd, unit: nginx}\n"
+UNIT = "\n  - {name: web, kind: systemd, accept_local_data: [], unit: nginx}\n"
 
 
 @pytest.fixture(scope="module")

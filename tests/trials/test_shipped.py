@@ -55,7 +55,7 @@ SERVICES = """\
     kind: command
     run: [sh, -c, "trap '' TERM; exec sleep 7001"]
     stop_timeout: 200ms
-  - {name: unit, kind: systemd, unit: sleeper.service, stop_timeout: 200ms}
+  - {name: unit, kind: systemd, accept_local_data: [], unit: sleeper.service, stop_timeout: 200ms}
 """
 UNIT = """\
 [Service]

@@ -3,60 +3,50 @@
 from __future__ import annotations
 
 from nefia.api.fields import Public
-from nefia.api.remarks.remark import KeyMissing, MachineFault
-
-_REMEDY = (
-    "Name each directory that it writes to in `data`, `shared_data` or `accept_local_data`, and "
-    "push (docs/guides/data.md). If it writes to none, add `accept_local_data: []`."
-)
-_ADVICE = (
-    "name each directory that it writes to in data, shared_data or accept_local_data "
-    "(docs/guides/data.md), or add accept_local_data: [] if there is none"
-)
-
-
-class DataNotDeclared(KeyMissing, tag="data_not_declared"):
-    """A command that ran before 0.10.0 has none of the keys that say where its data is.
-
-    It can still write anywhere. With one of the keys, it can write only to what it declares.
-    """
-
-    headline = "{service} does not say where its data is"
-    remedy = _REMEDY
-    says = "{service} does not say where its data is, so a failover may leave that data behind"
-    advice = _ADVICE
-    service: Public[str]
-
-
-class UnitDataNotDeclared(KeyMissing, tag="unit_data_not_declared"):
-    """A unit has `StateDirectory=`, and its service has none of the keys that say where its data
-    is. After a failover it would run on another machine's directory, which is empty or old."""
-
-    headline = "{service} does not say where its data is"
-    remedy = (
-        "Name the directory in `data`, `shared_data` or `accept_local_data`, and push "
-        "(docs/guides/data.md)."
-    )
-    says = "the unit of {service} keeps its state in {paths}, which a failover would leave behind"
-    advice = "name that in data, shared_data or accept_local_data (docs/guides/data.md)"
-    service: Public[str]
-    paths: Public[tuple[str, ...]]
+from nefia.api.remarks.remark import MachineFault
 
 
 class CannotConfine(MachineFault, tag="cannot_confine"):
-    """A command has none of the keys that say where its data is, and this machine has no Landlock
-    with which nefia could keep it from writing any."""
+    """This machine has no Landlock, so a command can write data that it has not declared."""
 
-    headline = "{service} does not say where its data is, and cannot be confined"
-    remedy = _REMEDY
-    says = (
-        "{service} does not say where its data is, and this machine cannot keep it from writing "
-        "any, since {reason}"
+    headline = "{service} cannot be confined"
+    remedy = (
+        "Enable Landlock (docs/guides/services.md#where-a-command-can-write). To do without, make "
+        "sure that each command declares all its data, and add this code to `ignore_warnings`."
     )
-    advice = _ADVICE
+    says = (
+        "this machine cannot keep {service} from writing data that a failover would leave behind, "
+        "since {reason}"
+    )
+    advice = (
+        "enable Landlock (docs/guides/services.md#where-a-command-can-write). To do without, make "
+        "sure that each command declares all its data, and add this code to ignore_warnings"
+    )
     service: Public[str]
     reason: Public[str]
     """Why Landlock cannot be used."""
+
+
+class HomeNotDeclared(MachineFault, tag="home_not_declared"):
+    """The home of a command's user is in a place that every command can write, such as
+    `/var/cache`, and in none of the command's keys for data."""
+
+    headline = "{service} can store data in a home that a failover leaves behind"
+    remedy = (
+        "Name the home in the service's `data`, `shared_data` or `accept_local_data`, and push "
+        "(docs/guides/data.md). Or give the user a home below `/var/lib`, which is not writable."
+    )
+    says = (
+        "{service} can write to {home}, the home of {user}, and a failover would leave a key or a "
+        "database there behind"
+    )
+    advice = (
+        "name {home} in the service's data or shared_data (docs/guides/data.md), or in "
+        "accept_local_data if all that is stored there may be lost"
+    )
+    service: Public[str]
+    user: Public[str]
+    home: Public[str]
 
 
 class DataIsNoDirectory(MachineFault, tag="data_is_no_directory"):

@@ -3,12 +3,7 @@
 from __future__ import annotations
 
 from nefia.api.fields import Public
-from nefia.api.remarks.remark import KeyMissing, MachineFault
-
-_REMEDY = (
-    "Set up mTLS, or move the members to private addresses (docs/operate/certificates.md). Only if "
-    "a firewall admits nobody but the members, write `tls_enabled: false` on each, and restart it."
-)
+from nefia.api.remarks.remark import MachineFault
 
 
 class PublicName(MachineFault, tag="public_name"):
@@ -16,7 +11,11 @@ class PublicName(MachineFault, tag="public_name"):
     its nefia.yaml does not name `tls_enabled`."""
 
     headline = "{host} is a public address, and the cluster has no mTLS"
-    remedy = _REMEDY
+    remedy = (
+        "Set up mTLS, or move the members to private addresses (docs/operate/certificates.md). "
+        "Only if a firewall admits nobody but the members, write `tls_enabled: false` on each, and "
+        "restart it."
+    )
     subject_fields = ("key",)
     says = "{host} in {key} is the public address {ip}, which is refused without mTLS"
     advice = (
@@ -27,20 +26,3 @@ class PublicName(MachineFault, tag="public_name"):
     """The key in nefia.yaml."""
     host: Public[str]
     ip: Public[str]
-
-
-class PublicMembers(KeyMissing, tag="public_members"):
-    """Members from before 0.10.0 use public addresses without mTLS, and so stay connected. Any
-    other node is refused on such an address."""
-
-    headline = "members use public addresses without mTLS"
-    remedy = _REMEDY
-    members: Public[dict[str, str]]
-    """The address of each, by its node id."""
-
-    def fact(self) -> str:
-        named = ", ".join(f"{member} ({ip})" for member, ip in self.members.items())
-        return (
-            f"the connections with {named} use public addresses without mTLS, so anybody on their "
-            "path can take over the cluster"
-        )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nefia.api.fields import Public
-from nefia.api.remarks.remark import KeyMissing, MachineFault, StatusWarning
+from nefia.api.remarks.remark import MachineFault, StatusWarning
 from nefia.base.text import format_size
 
 
@@ -48,7 +48,7 @@ class ReactorCertificateExpires(StatusWarning, tag="reactor_certificate_expires"
     advice = "renew {file}, then nefia config push"
 
 
-class ReactorPublicWithoutTLS(KeyMissing, MachineFault, tag="reactor_public_without_tls"):
+class ReactorPublicWithoutTLS(MachineFault, tag="reactor_public_without_tls"):
     """The Reactor has no certificate, and listens on an address of the internet."""
 
     headline = "the Reactor's tokens may cross the internet in plain text"

@@ -1,33 +1,9 @@
-"""The faults and warnings about asking the OpenID provider again."""
+"""The warnings about asking the OpenID provider again."""
 
 from __future__ import annotations
 
 from nefia.api.fields import Public
-from nefia.api.remarks.remark import KeyMissing, Notice, StatusWarning
-
-
-class RecheckUndecided(KeyMissing, tag="recheck_undecided"):
-    """A portal that ran before 0.10.0 does not name `recheck`, so only a sign-in asks the provider.
-
-    The default is left off, since it would lock out whoever does not sign in within a week.
-    """
-
-    headline = "an account that is blocked at the provider keeps the VPN"
-    remedy = (
-        "Allow the portal offline access at the provider, add `recheck: 1h` to `openid`, and have "
-        'everybody sign in within a week. To do without, add `recheck: ""`.'
-    )
-    scope = "cluster"
-    service: Public[str]
-
-    says = (
-        "openid of {service} has no recheck, so an account that is blocked at the provider keeps "
-        "the VPN until its devices expire"
-    )
-    advice = (
-        "allow offline access at the provider, add recheck: 1h, and have everybody sign in within "
-        'a week. To do without, add recheck: ""'
-    )
+from nefia.api.remarks.remark import Notice, StatusWarning
 
 
 class _AboutPeople(StatusWarning):

@@ -123,13 +123,6 @@ class Fault(Remark):
     alerts = True
 
 
-class KeyMissing(Fault):
-    """A service goes on without a key that 0.10.0 asks for (`config.carried_over`).
-
-    Status has it only once all voters know that key.
-    """
-
-
 class MachineFault(Fault):
     """A fact of a machine for which commands refuse its configuration (`services.machine_faults`).
 

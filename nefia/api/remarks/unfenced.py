@@ -5,14 +5,15 @@ from __future__ import annotations
 import shlex
 
 from nefia.api.fields import Public
-from nefia.api.remarks.remark import KeyMissing, MachineFault
+from nefia.api.remarks.remark import Fault, MachineFault
+
+IN_COMMAND_LINE = "in its command line"
 
 
-class ContainersNotFenced(KeyMissing, tag="containers_not_fenced"):
+class ContainersNotFenced(Fault, tag="containers_not_fenced"):
     """A command, hook, check or `exec` starts containers, which nefia cannot stop.
 
-    They belong to Docker or Podman, so killing the service's processes leaves them running. A
-    service has this fault if it ran before 0.10.0, or if its script was edited in place.
+    They belong to Docker or Podman, so killing the service's processes leaves them running.
     """
 
     headline = "the containers of {service} are not fenced"
@@ -23,19 +24,18 @@ class ContainersNotFenced(KeyMissing, tag="containers_not_fenced"):
     service: Public[str]
     key: Public[str]
     """Such as `run`, `on_promote` or `check`."""
+    place: Public[str] = IN_COMMAND_LINE
+    """The script and the number of the line, if a script does it."""
 
     says = (
-        "{key} of {service} starts containers, which are not fenced, so after a switchover or a "
-        "failover they may run on two nodes"
+        "{key} of {service} starts containers {place}. They are not fenced, so after a switchover "
+        "or a failover they may run on two nodes"
     )
     advice = "run them as kind: compose, or add accept_unfenced: true if two copies do no harm"
 
 
-class UnitNotFenced(KeyMissing, tag="unit_not_fenced"):
-    """A command, hook, check or `exec` starts a systemd unit, which nefia neither gates nor fences.
-
-    A service has this fault if it ran before 0.10.0, or if its script was edited in place.
-    """
+class UnitNotFenced(Fault, tag="unit_not_fenced"):
+    """A command, hook, check or `exec` starts a systemd unit, which nefia does not fence."""
 
     headline = "the unit that {service} starts is not fenced"
     remedy = (
@@ -45,10 +45,12 @@ class UnitNotFenced(KeyMissing, tag="unit_not_fenced"):
     service: Public[str]
     key: Public[str]
     """Such as `run`, `on_promote` or `check`."""
+    place: Public[str] = IN_COMMAND_LINE
+    """The script and the number of the line, if a script does it."""
 
     says = (
-        "{key} of {service} starts a systemd unit, which is not fenced, so after a switchover or a "
-        "failover it may run on two nodes"
+        "{key} of {service} starts a systemd unit {place}. It is not fenced, so after a switchover "
+        "or a failover it may run on two nodes"
     )
     advice = (
         "list it as kind: systemd, or add accept_unfenced: true if two copies do no harm. To "
@@ -56,11 +58,8 @@ class UnitNotFenced(KeyMissing, tag="unit_not_fenced"):
     )
 
 
-class AddressNotRemoved(KeyMissing, tag="address_not_removed"):
-    """A hook adds an IP address, and has no `on_demote` that could remove it.
-
-    A service has this fault if it ran before 0.10.0, or if its script was edited in place.
-    """
+class AddressNotRemoved(Fault, tag="address_not_removed"):
+    """A hook adds an IP address, and has no `on_demote` that could remove it."""
 
     headline = "two nodes may hold the address that {service} adds"
     remedy = (
@@ -68,10 +67,12 @@ class AddressNotRemoved(KeyMissing, tag="address_not_removed"):
         "Look for leftovers with `ip address` on each node."
     )
     service: Public[str]
+    place: Public[str] = IN_COMMAND_LINE
+    """The script and the number of the line, if a script does it."""
 
     says = (
-        "on_promote of {service} adds an IP address that nothing removes, so after a switchover "
-        "two nodes hold it"
+        "on_promote of {service} adds an IP address {place}. Nothing removes it, so after a "
+        "switchover two nodes hold it"
     )
     advice = "use kind: address, or add an on_demote that takes the address away"
 
@@ -108,10 +109,12 @@ class UnitLeavesFence(MachineFault, tag="unit_leaves_fence"):
     """Such as `ExecStart` or `OnFailure`."""
     what: Public[str]
     """`containers` or `another unit`."""
+    place: Public[str] = IN_COMMAND_LINE
+    """The script and the number of the line, if a script does it."""
 
     says = (
-        "{key}= of {unit} starts {what} outside the fence, so after a switchover or a failover "
-        "that work may run on two nodes"
+        "{key}= of {unit} starts {what} {place}. That work is outside the fence, so after a "
+        "switchover or a failover it may run on two nodes"
     )
 
     def advised(self) -> str:

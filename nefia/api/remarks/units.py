@@ -44,7 +44,10 @@ class UnitPartsUnlisted(MachineFault, tag="unit_parts_unlisted"):
 
     def advised(self) -> str:
         entries = ", ".join(map(_entry_of, self.parts))
-        return f"add to services:, before {self.unit} or in its place: {entries}"
+        return (
+            f"add to services:, before {self.unit} or in its place, and with the key for its data "
+            f"(docs/guides/data.md): {entries}"
+        )
 
 
 def _entry_of(unit: str) -> str:

@@ -341,10 +341,10 @@ def _write_files(
     answer: JoinAnswer, token: Token, config: Path, address: str, state_dir: str | None
 ) -> None:
     """Write all files, nefia.yaml last. Conflicts and unsafe paths are refused before any write."""
-    from nefia.config import carried_over
     from nefia.config.service_files import File
     from nefia.daemon.runtime import make_state_dir
     from nefia.hub.link.joining import require_free_links
+    from nefia.migrations import carried_over
     from nefia.provisioning.join_files import JoinedFiles, differs
 
     require_free_links(answer)

@@ -13,8 +13,6 @@ from nefia.admin.brief import POINTER, brief, has_news
 from nefia.admin.verdict import Verdict, ask_verdict
 from nefia.api.cluster import GetHistory, GetMembers, GetStatus
 from nefia.api.conditions import Condition
-from nefia.api.remarks import kind_of
-from nefia.api.remarks.remark import KeyMissing
 from nefia.api.status import Status
 from nefia.api.values import MAX_EVENTS
 from nefia.base.errors import (
@@ -119,9 +117,6 @@ def _show_rest(verdict: Verdict, node: Status, failing: list[Condition]) -> None
 
 def _described(condition: Condition) -> str:
     source = "" if condition.is_seen_here else f"recorded {condition.where_and_when}: "
-    kind = kind_of(condition.code)
-    if kind is not None and issubclass(kind, KeyMissing):
-        source += "needs a new key: "  # The manual's upgrade.sh looks for these words.
     return with_code(source + condition.message, condition.code)
 
 

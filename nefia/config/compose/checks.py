@@ -2,8 +2,7 @@
 
 A *mistake* is in the project or in how Docker is set up, and `config check` refuses it. A *lack*,
 such as an image that is yet to be pulled, is only noted there. A push is refused for either, and
-either makes the node ineligible. A project that is carried over (`config.carried_over`) may keep
-the mistakes that are its `faults`.
+either makes the node ineligible.
 """
 
 from __future__ import annotations
@@ -17,8 +16,6 @@ from pathlib import Path
 import msgspec
 from attrs import evolve, frozen
 
-from nefia.api.remarks.compose import ProjectNotRead, ReadOnlyVolumeUndeclared
-from nefia.api.remarks.remark import KeyMissing
 from nefia.base.text import format_size, listed
 from nefia.config.compose import engine, health, keys, local_data
 from nefia.config.compose.command import ProjectInvalid
@@ -27,7 +24,6 @@ from nefia.config.compose.lacks import lacks_of
 from nefia.config.compose.named_files import defining_files
 from nefia.config.compose.project import Project, read_project, recent_project
 from nefia.config.schema.compose import SOCKET, ComposeConfig, dot_env
-from nefia.config.schema.service_base import Origin
 from nefia.config.validation.root_only import why_not_root_only
 
 MAX_PROJECT_BYTES = 120 * 1024
@@ -56,42 +52,25 @@ def obstacles_of(service: ComposeConfig, *, is_fresh: bool = True) -> Obstacles:
 
 
 def judge(service: ComposeConfig, project: Project) -> Obstacles:
-    is_carried_over = service.origin is Origin.CARRIED_OVER
     mistakes = [
         *_files_of_others(service),
         *_own_cgroups(service, project),
         *_unset_variables(service, project),
         *_external_contents(service, project),
+        *keys.unsupported(service, project),
+        *keys.unfenced(service, project),
     ]
-    if not is_carried_over:
-        mistakes += map(str, keys.unsupported(service, project))
-        mistakes += map(str, keys.unfenced(service, project))
     try:
         lacks = [*lacks_of(service, project)]
         mistakes += _unsuitable_docker(service)
         mistakes += health.late_checks(service, project)
         mistakes += local_data.changed_volumes(service, project)
         mistakes += local_data.wrong_names(service, project)
-        data = local_data.undeclared(service, project)
-        if refused := [each for each in data if each.is_written or not is_carried_over]:
-            mistakes.append(local_data.refusal(service, refused))
+        if undeclared := local_data.undeclared(service, project):
+            mistakes.append(local_data.refusal(service, undeclared))
     except DockerFailed as error:
         lacks = [f"{service.name} cannot run: {error}"]
     return Obstacles(tuple(mistakes), tuple(lacks))
-
-
-def faults(service: ComposeConfig) -> Iterator[KeyMissing]:
-    """Yield the mistakes with which a project goes on if it is carried over."""
-    try:
-        project = recent_project(service)
-    except ProjectInvalid:
-        # The upgrade records its services only once, and Compose may just be slow at that moment.
-        yield ProjectNotRead(service.name)
-        return
-    yield from keys.unsupported(service, project)
-    yield from keys.unfenced(service, project)
-    for name in local_data.only_read(service, project):
-        yield ReadOnlyVolumeUndeclared(service.name, name)
 
 
 def namesakes(service: ComposeConfig, services: Sequence[object]) -> Iterator[str]:

@@ -12,7 +12,6 @@ from collections.abc import Iterator, Mapping
 from pathlib import PurePath
 from typing import Any
 
-from nefia.api.remarks.compose import ComposeKeyUnsupported, ProjectNotFenced
 from nefia.config.compose.project import Part, Project
 from nefia.config.schema.compose import SOCKET, ComposeConfig
 
@@ -32,7 +31,7 @@ PART_KEYS = _words(
     read_only restart scale secrets security_opt shm_size stdin_open stop_grace_period stop_signal
     sysctls tmpfs tty ulimits use_api_socket user volumes working_dir"""
 )
-"""`cgroup_parent` is refused by a check of its own, also for a project that is carried over."""
+"""`cgroup_parent` is refused by a check of its own."""
 MOUNT_KEYS = _words("type source target read_only consistency bind volume tmpfs")
 MOUNT_TYPES = ("bind", "volume", "tmpfs")
 NAMESPACE_KEYS = ("network_mode", "pid", "ipc")
@@ -41,12 +40,12 @@ ENGINE_SOCKETS = (SOCKET, "/run/containerd/containerd.sock", "/run/podman/podman
 ESCAPING_CAPABILITIES = ("SYS_ADMIN", "ALL")
 
 
-def unsupported(service: ComposeConfig, project: Project) -> Iterator[ComposeKeyUnsupported]:
+def unsupported(service: ComposeConfig, project: Project) -> Iterator[str]:
     for key in _others(project.model, TOP_KEYS):
-        yield ComposeKeyUnsupported(service.name, "the top level", key)
+        yield _refusal(service, "the top level", key)
     for name, part in project.model.get("services", {}).items():
         for key in dict.fromkeys(_unsupported_in(part)):
-            yield ComposeKeyUnsupported(service.name, name, key)
+            yield _refusal(service, name, key)
 
 
 def _unsupported_in(part: Mapping[str, Any]) -> Iterator[str]:
@@ -61,17 +60,28 @@ def _unsupported_in(part: Mapping[str, Any]) -> Iterator[str]:
             yield f"a mount of the type {mount['type']}"
 
 
+def _refusal(service: ComposeConfig, part: str, key: str) -> str:
+    return (
+        f"{part} of {service.name} has {key}, which nefia does not support, since it could escape "
+        "the fence or the checks; take it out of the Compose file"
+    )
+
+
 def _others(section: Mapping[str, Any], supported: frozenset[str]) -> Iterator[str]:
     for key, value in section.items():
         if key not in supported and not key.startswith("x-") and value not in (None, [], {}):
             yield key
 
 
-def unfenced(service: ComposeConfig, project: Project) -> Iterator[ProjectNotFenced]:
+def unfenced(service: ComposeConfig, project: Project) -> Iterator[str]:
     """Yield each right with which a container can start processes outside its slice."""
     for name, part in () if service.accept_unfenced else project.parts.items():
         for right in dict.fromkeys(_escapes(project, part)):
-            yield ProjectNotFenced(service.name, name, right)
+            yield (
+                f"{name} of {service.name} has {right}, so it can start processes outside the "
+                "fence, which may then run on two nodes; take that out, or give the service "
+                "accept_unfenced: true if it starts no such process"
+            )
 
 
 def _escapes(project: Project, part: Part) -> Iterator[str]:

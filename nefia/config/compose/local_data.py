@@ -32,30 +32,21 @@ class LocalData(NamedTuple):
     name: str
     """What declares it."""
     description: str
-    is_written: bool = True
-    """False for a volume that is mounted read-only. Somebody else fills it, on one machine."""
 
 
 def undeclared(service: ComposeConfig, project: Project) -> list[LocalData]:
     """Raises DockerFailed. An image that is missing hides its own volumes until it is pulled."""
     found = [each for name in project.parts for each in _of_part(project, name)]
-    found.sort(key=lambda each: each.is_written)  # Of two mounts of a volume, the last one counts.
     by_name = {each.name: each for each in found}
     return [each for each in by_name.values() if not _is_declared(service, each.name)]
 
 
-def only_read(service: ComposeConfig, project: Project) -> list[str]:
-    """Return the names of the `undeclared` volumes that no container writes to.
-
-    Without Docker, return all that may be such. The upgrade records its services only once.
-    """
+def likely_places(service: ComposeConfig) -> list[str]:
+    """Return the names of the `undeclared` places, or none if they cannot be found out. Blocks."""
     try:
-        return [each.name for each in undeclared(service, project) if not each.is_written]
-    except DockerFailed:
-        mounts = (each for part in project.parts.values() for each in part.volumes)
-        names = (each.source for each in mounts if each.type == "volume" and each.read_only)
-        local = {name for name, volume in project.volumes.items() if _is_local(volume)}
-        return sorted(name for name in local.intersection(names) if not _is_declared(service, name))
+        return [each.name for each in undeclared(service, recent_project(service))]
+    except (ProjectInvalid, DockerFailed):
+        return []
 
 
 def _is_declared(service: ComposeConfig, name: str) -> bool:
@@ -71,7 +62,7 @@ def _covers(declared: str, name: str) -> bool:
 
 def refusal(service: ComposeConfig, found: list[LocalData]) -> str:
     """Return the sentence that refuses `undeclared` data."""
-    accepted = [*service.accept_local_data, *(each.name for each in found)]
+    accepted = [*service.declared.accept_local_data, *(each.name for each in found)]
     return (
         f"{service.name} keeps data in {listed([each.description for each in found])}. That data "
         "does not move: after a failover, it would be old or missing. Keep it in a database or on "
@@ -86,14 +77,13 @@ def _of_part(project: Project, name: str) -> Iterator[LocalData]:
     part = project.parts[name]
     for mount in part.volumes:
         source = mount.source
-        is_written = not mount.read_only
-        if mount.type == "bind" and is_written and not is_engine_socket(source):
+        if mount.type == "bind" and not mount.read_only and not is_engine_socket(source):
             yield LocalData(os.path.normpath(source), f"the bind mount {source} of {name}")
         elif mount.type == "volume" and not source:
             target = os.path.normpath(mount.target)
-            yield LocalData(f"{name}:{target}", f"the volume of {name} at {target}", is_written)
+            yield LocalData(f"{name}:{target}", f"the volume of {name} at {target}")
         elif mount.type == "volume" and _is_local(_as_used(project.volumes.get(source, Volume()))):
-            yield LocalData(source, f"the volume {source} of {name}", is_written)
+            yield LocalData(source, f"the volume {source} of {name}")
     image = project.image_of(name)
     found = engine.image(image)
     declared = found.config.volumes if found and found.config else None
@@ -197,7 +187,7 @@ def directory_of(service: ComposeConfig, name: str, creates: bool) -> str | None
         try:
             volume = _volume_named(service, project, name)
         except InvalidConfiguration:
-            if name in service.accept_local_data:
+            if name in service.declared.accept_local_data:
                 return None  # No other service can have declared such a volume as its data.
             raise
         if volume is None:

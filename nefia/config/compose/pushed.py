@@ -15,23 +15,17 @@ import msgspec
 
 from nefia.base.errors import InvalidConfiguration
 from nefia.base.system import module_command
-from nefia.config.compose.checks import faults, obstacles_of
+from nefia.config.compose.checks import obstacles_of
 from nefia.config.files.changes import Change
 from nefia.config.files.sets import FileSet
 from nefia.config.files.validator import run_in_view
 from nefia.config.schema.compose import ComposeConfig
-from nefia.config.schema.service_base import Origin, ServiceBase
+from nefia.config.schema.service_base import ServiceBase
 
 REFUSED = 3
 CHECK_SECONDS = 20.0
 REQUEST = "NEFIA_PROJECT_CHECK"
-"""The variable with the `Request`. It has secrets, which any user could read in an argument."""
-
-
-class Request(msgspec.Struct):
-    service: ComposeConfig
-    old_faults: list[str] | None
-    """The faults that a project which is carried over may keep, or None if it may have any."""
+"""The variable with the service. It has secrets, which any user could read in an argument."""
 
 
 def check_projects(
@@ -39,8 +33,6 @@ def check_projects(
     present: Sequence[ServiceBase],
     sets: Sequence[FileSet],
     changes: Sequence[Change],
-    *,
-    is_rollback: bool = False,
 ) -> None:
     """Raise InvalidConfiguration if a project that the push changes could not run here.
 
@@ -52,8 +44,7 @@ def check_projects(
         tops.append(os.path.dirname(service.file))
         if service in present and not any(_concerns(tops, change) for change in changes):
             continue
-        may_gain_none = service.origin is Origin.CARRIED_OVER and not is_rollback
-        _check(Request(service, [*map(str, faults(service))] if may_gain_none else None), changes)
+        _check(service, changes)
 
 
 def _concerns(tops: Iterable[str], change: Change) -> bool:
@@ -62,8 +53,8 @@ def _concerns(tops: Iterable[str], change: Change) -> bool:
     return any(changed.is_relative_to(real) or real.is_relative_to(changed) for real in reals)
 
 
-def _check(request: Request, changes: Sequence[Change]) -> None:
-    env = {REQUEST: msgspec.json.encode(request).decode()}
+def _check(service: ComposeConfig, changes: Sequence[Change]) -> None:
+    env = {REQUEST: msgspec.json.encode(service).decode()}
     command = tuple(module_command(__name__))
     code, output = run_in_view(command, env, changes, seconds=CHECK_SECONDS)
     said = output.decode(errors="replace").strip()
@@ -71,17 +62,12 @@ def _check(request: Request, changes: Sequence[Change]) -> None:
         raise InvalidConfiguration(said)
     if code != 0:
         why = said.rpartition("\n")[2] or "it took too long"
-        name = request.service.name
-        raise InvalidConfiguration(f"the project of {name} could not be checked: {why}")
+        raise InvalidConfiguration(f"the project of {service.name} could not be checked: {why}")
 
 
 def main() -> int:
-    request = msgspec.json.decode(os.environ[REQUEST], type=Request)
-    obstacles = list(obstacles_of(request.service, is_fresh=False))
-    if request.old_faults is not None and not obstacles:
-        obstacles += [
-            it for it in map(str, faults(request.service)) if it not in request.old_faults
-        ]
+    service = msgspec.json.decode(os.environ[REQUEST], type=ComposeConfig)
+    obstacles = list(obstacles_of(service, is_fresh=False))
     sys.stdout.write("\n".join(obstacles))
     return REFUSED if obstacles else 0
 

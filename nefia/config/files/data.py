@@ -4,8 +4,8 @@ Three things count as data:
 
 * an SQLite database, with its journals;
 * a path in `data`, `shared_data` or `accept_local_data`;
-* a directory that the `user` of a service, or the User= of its unit, can write, with all that is
-  below it.
+* a directory that the `user` of a service can write, with all that is below it. A unit's User= does
+  not count: a package often gives its user the configuration, as Debian does with /etc/kea.
 
 Suppose that `files:` names /opt/shop, and that the user can write this very directory, because the
 database lies beside the code. It is then *mixed*, and each entry in it is judged by itself: what
@@ -19,10 +19,8 @@ import os
 import pwd
 import shlex
 import stat
-import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from functools import lru_cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -32,8 +30,6 @@ from nefia.config.files.named import with_named_files
 from nefia.config.files.sets import Entry, is_within
 from nefia.config.schema.data import DATA_KEYS
 from nefia.config.schema.service_base import ServiceBase
-from nefia.config.schema.top_level import MAX_SERVICES
-from nefia.config.units import show
 
 SQLITE_HEADER = b"SQLite format 3\0"
 _JOURNALS = ("-wal", "-shm", "-journal")
@@ -60,24 +56,17 @@ class DataRules:
         return cls.of_sections(
             [asdict(each, recurse=False) for each in listed],
             own_files=[path for each in listed for path in with_named_files(each).own_files],
-            asks_units=any(each.all_files for each in listed),
         )
 
     @classmethod
     def of_sections(
-        cls,
-        sections: Iterable[Mapping[str, Any]],
-        own_files: Iterable[str],
-        *,
-        asks_units: bool = True,
+        cls, sections: Iterable[Mapping[str, Any]], own_files: Iterable[str]
     ) -> DataRules:
         """`sections` have the keys of each service. Those of a push are not validated yet."""
         users: dict[str, frozenset[str]] = {}
         accepted: list[str] = []
         for each in sections:
             user, group = each.get("user"), each.get("group")
-            if asks_units and each.get("unit"):
-                user, group = account_of_unit(str(each["unit"]))
             if user and (names := frozenset(_names_of(str(user), str(group or "")))):
                 users[str(user)] = users.get(str(user), frozenset()) | names
             for declared in map(each.get, DATA_KEYS):
@@ -88,18 +77,6 @@ class DataRules:
     def user_among(self, writers: set[str]) -> str:
         """Return a service's user who has one of these names, or ""."""
         return next((user for user, names in self.users.items() if names & writers), "")
-
-
-def account_of_unit(unit: str) -> tuple[str | None, str | None]:
-    """Return a unit's User= and Group=, as systemd has had them within this minute. Blocks."""
-    return _asked_account(unit, int(time.monotonic() // 60))
-
-
-@lru_cache(MAX_SERVICES)
-def _asked_account(unit: str, _minute: int) -> tuple[str | None, str | None]:
-    """The daemon compares the files every few seconds, and reads them before each start."""
-    shown = next(iter(show(unit, "User", "Group")), {})
-    return shown.get("User") or None, shown.get("Group") or None
 
 
 def _names_of(user: str, group: str | None) -> Iterator[str]:

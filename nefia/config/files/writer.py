@@ -196,23 +196,20 @@ def perform(config: Config, request: Request, records: Path) -> list[str]:
             sets = spare(plan.file_sets, rules).sets
             changes = writing.check(config, sets, plan.files, absent, rules)
             if request.is_check:
-                _check_projects(config, bundle, plan, changes)
+                _check_projects(config, plan, changes)
                 return []
             write_file(records / RECORD, msgspec.json.encode(push), 0o600)
             return writing.install(config, sets, absent, rules)
 
 
-def _check_projects(
-    config: Config, bundle: Bundle, plan: PushPlan, changes: Sequence[Change]
-) -> None:
+def _check_projects(config: Config, plan: PushPlan, changes: Sequence[Change]) -> None:
     """Only a check does this. A node that catches up without an image becomes ineligible."""
     if any(sections_of_projects(plan.services())):
         from nefia.config.compose.pushed import check_projects
 
         pushed = services_in_text(config, plan.text)
         present = services_in_text(config, current_text(config))
-        is_rollback = bool(bundle.origin and bundle.origin.rollback_of)
-        check_projects(pushed, present, plan.file_sets, changes, is_rollback=is_rollback)
+        check_projects(pushed, present, plan.file_sets, changes)
 
 
 def _verified(directory: Path, request: Request) -> Installed:

@@ -8,15 +8,13 @@ from typing import Any
 
 from attrs import field, frozen
 
-from nefia.config.schema.data import MAX_PLACES, data_key, shared_data_key
+from nefia.config.schema.data import MAX_PLACES, WithData, data_key, shared_data_key
 from nefia.config.schema.grants import keys_key, queues_key
 from nefia.config.schema.keys import BOOLEAN, TEXT, Kind, Texts, described, duration, setting
 from nefia.config.schema.service_base import (
     COPIED_PATH,
     LONGEST,
     SHORTEST,
-    Declared,
-    ServiceBase,
     finishes_jobs_key,
     kind_of,
 )
@@ -66,7 +64,7 @@ def sections_of_projects(sections: Iterable[Any]) -> Iterator[dict[str, Any]]:
 
 
 @frozen(kw_only=True)
-class ComposeConfig(ServiceBase):
+class ComposeConfig(WithData):
     """A Docker Compose project. Its containers can start only on the leader, and are killed when
     the lease ends."""
 
@@ -84,14 +82,15 @@ class ComposeConfig(ServiceBase):
     optional_named_files: tuple[str, ...] = field(default=(), eq=False)
     data: tuple[str, ...] | None = data_key(PLACES)
     shared_data: tuple[str, ...] | None = shared_data_key(PLACES)
-    accept_local_data: tuple[str, ...] = field(
-        default=(),
+    accept_local_data: tuple[str, ...] | None = field(
+        default=None,
         metadata=described(
             PLACES,
             "",
             "The volumes and writable bind mounts whose [data may stay behind](../start/compose.md"
             "#data-does-not-move) in a failover. `nefia config check` refuses any that is in none "
-            "of the three keys, and gives its name.",
+            "of the three keys, and gives its name. A project needs one of them, if only this one, "
+            "empty.",
         ),
     )
     accept_unfenced: bool = setting(
@@ -122,14 +121,6 @@ class ComposeConfig(ServiceBase):
     @property
     def is_worker(self) -> bool:
         return self.finishes_jobs
-
-    @property
-    def may_declare_data(self) -> bool:
-        return True
-
-    @property
-    def declared(self) -> Declared:
-        return Declared(self.data or (), self.shared_data or (), self.accept_local_data)
 
     @property
     def slice(self) -> str:

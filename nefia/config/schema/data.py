@@ -48,7 +48,7 @@ def shared_data_key(kind: Texts) -> Any:
 
 @frozen(kw_only=True)
 class WithData(ServiceBase):
-    """The keys of the kinds whose data is in directories. An absent key is None."""
+    """The keys of the kinds that can declare data. An absent key is None."""
 
     data: tuple[str, ...] | None = data_key(_DIRECTORIES)
     shared_data: tuple[str, ...] | None = shared_data_key(_DIRECTORIES)
@@ -58,7 +58,7 @@ class WithData(ServiceBase):
             _DIRECTORIES,
             "",
             "Where the service keeps [data that may be lost](../guides/data.md) in a failover, "
-            "such as a cache.",
+            "such as a cache. A unit needs one of the three keys, if only this one, empty.",
         ),
     )
 

@@ -35,7 +35,7 @@ from nefia.config.schema.keys import (
     shown,
     whole_number,
 )
-from nefia.config.schema.service_base import LONGEST, SHORTEST, Origin, ServiceBase, kind_of
+from nefia.config.schema.service_base import LONGEST, SHORTEST, ServiceBase, kind_of
 
 ACCOUNT = "nefia-portal"
 """The account that the package creates for the portal."""
@@ -44,7 +44,7 @@ EVERYBODY = "*"
 DEFAULT_LIFETIME_HOURS = 90 * 24
 DEFAULT_RECHECK = "1h"
 UNNAMED: Final = "unnamed"
-"""The `recheck` of a block that lacks the key. `PortalConfig.recheck` says what then applies."""
+"""The `recheck` of a block that lacks the key, which `migrations.carried_over` may refuse."""
 UNMATCHED = "unmatched"
 """The group of a person who matches no entry of `groups`. Without rules, it reaches nothing."""
 SOCKET_NAME = "portal.sock"
@@ -234,8 +234,7 @@ class OpenIdConfig:
             optional(duration("10s", "168h"), absent=None),
             DEFAULT_RECHECK,
             "[Ask the provider again](../guides/portal-recheck.md), so that a blocked account or a "
-            'lost group takes effect within this time. With `""`, only a sign-in asks. The default '
-            "does not apply to a block that ran without this key before 0.10.0.",
+            'lost group takes effect within this time. With `""`, only a sign-in asks.',
         ),
     )
     recheck_grace: float = setting(
@@ -355,16 +354,12 @@ class PortalConfig(ServiceBase):
 
     @property
     def recheck(self) -> float | None:
-        """The seconds within which the provider is asked again, or None if only sign-ins ask.
-
-        The default would lock the people of an older portal out: they have no refresh tokens, and
-        the provider may refuse a sign-in that asks for one.
-        """
+        """The seconds within which the provider is asked again, or None if only sign-ins ask."""
         if self.openid is None:
             return None
         if self.openid.recheck != UNNAMED:
             return self.openid.recheck
-        return parse_duration(DEFAULT_RECHECK) if self.origin is Origin.NEW else None
+        return parse_duration(DEFAULT_RECHECK)
 
     @property
     def has_tls(self) -> bool:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from enum import Enum, auto
 from pathlib import PurePath
 from typing import ClassVar, NamedTuple, Self
 
@@ -43,6 +42,8 @@ SET_BY_NEFIA = frozenset(
     f"NEFIA_{name}" for name in ("NODE_ID", "CLUSTER_ID", "ROLE", "TERM", "REASON", "SERVICE_RUN")
 )
 """The variables that `env` cannot set."""
+SCRATCH = ("/tmp", "/var/tmp", "/dev", "/proc", "/run", "/var/log", "/var/cache")
+"""A confined command can write here too, since nobody expects these to survive a failover."""
 
 
 def _url(raw: Scalar) -> str:
@@ -98,17 +99,6 @@ RETRY = "retry"
 YIELD = "yield"
 
 
-class Origin(Enum):
-    """Whether a service ran before the upgrade, without a key that it now needs."""
-
-    NEW = auto()
-    """It did not, so today's rules and defaults apply."""
-    CARRIED_OVER = auto()
-    """It did, with the same settings."""
-    CHANGED = auto()
-    """It did, with other settings or under another name."""
-
-
 class Declared(NamedTuple):
     """Where a service keeps data: directories, or for a Compose project also names of volumes."""
 
@@ -133,9 +123,6 @@ class ServiceBase:
     per_node: ClassVar[tuple[str, ...]] = ()
     """The keys that may differ between nodes. They are neither pushed nor compared."""
 
-    origin: Origin = field(default=Origin.NEW, eq=False)
-    """This and `digest` are no keys. The loader sets them from `config.carried_over`."""
-    digest: str = field(default="", eq=False, repr=False)
     has_workers_timeout: bool = field(default=False, eq=False, repr=False)
     """It is a worker that names no `stop_timeout` (`queue_worker.with_workers_timeout`)."""
 

@@ -36,6 +36,7 @@ from nefia.config.validation.services import (
     check_role,
     check_validators,
 )
+from nefia.migrations.carried_over import check_older_services
 
 
 def check(config: Config, report: Report, *, is_root: bool, further: Iterable[Check] = ()) -> None:
@@ -104,6 +105,7 @@ CHECKS: tuple[Check, ...] = (
     check_eligibility,
     check_role,
     check_data,
+    check_older_services,
     check_environments,
     check_validators,
     check_systemd_run,

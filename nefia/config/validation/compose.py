@@ -6,12 +6,13 @@ import os
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 
-from nefia.api.remarks.remark import KeyMissing
 from nefia.base.container import is_container
 from nefia.config.schema.compose import ComposeConfig
-from nefia.config.schema.service_base import Origin
 from nefia.config.schema.top_level import Config
+from nefia.config.validation.data import no_data_key
 from nefia.config.validation.findings import Finding, services_of_kind
+
+_CONTAINERS_FORGET = "A container's own files are wiped at each start, so its data needs a volume"
 
 
 def check_host(config: Config) -> Iterator[Finding]:
@@ -25,6 +26,15 @@ def check_host(config: Config) -> Iterator[Finding]:
             )
         elif os.geteuid() != 0:
             yield Finding(keys, "needs a daemon that runs as root, since it fences through systemd")
+
+
+def check_declared(config: Config) -> Iterator[Finding]:
+    """Refuse a project without a key for data. Its containers may store data in no volume."""
+    for number, service in services_of_kind(config, ComposeConfig):
+        if not service.has_data_key:
+            from nefia.config.compose.local_data import likely_places
+
+            yield no_data_key(number, service, likely_places(service), _CONTAINERS_FORGET)
 
 
 def obstacles(service: ComposeConfig, config: Config) -> tuple[tuple[str, ...], tuple[str, ...]]:
@@ -55,14 +65,6 @@ def unbuilt(service: ComposeConfig, changed: Collection[str]) -> Iterator[str]:
     from nefia.config.compose import builds
 
     return builds.unbuilt(service, changed)
-
-
-def missing_keys(service: ComposeConfig) -> Iterator[KeyMissing]:
-    """For a project that is not carried over, the same faults are `obstacles`."""
-    if service.origin is Origin.CARRIED_OVER:
-        from nefia.config.compose.checks import faults
-
-        yield from faults(service)
 
 
 def with_named_files(service: ComposeConfig, may_copy: Callable[[str], bool]) -> ComposeConfig:

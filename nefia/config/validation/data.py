@@ -1,17 +1,22 @@
-"""Checks that the places of the services' data contradict neither each other nor other keys."""
+"""Checks the keys in which the services say where their data is."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from os.path import isabs
 from pathlib import PurePath
 
+from nefia.config.schema.data import DATA_KEYS
+from nefia.config.schema.service_base import ServiceBase
 from nefia.config.schema.top_level import Config
 from nefia.config.validation.findings import Finding
 
 
 def check_data(config: Config) -> Iterator[Finding]:
-    """`config.files.data` finds the overlaps with `files:` that only the disk shows."""
+    """Find the places that contradict each other or other keys.
+
+    `config.files.data` finds the overlaps with `files:` that only the disk shows.
+    """
     with_role = next((each.name for each in config.services if each.can_run_is_role), "")
     copied = [(each.name, path) for each in config.services for path in each.files]
     keys: dict[str, str] = {}
@@ -36,6 +41,27 @@ def check_data(config: Config) -> Iterator[Finding]:
                             f"{path} overlaps {listed} in the files: of {owner}, which a push "
                             "overwrites; keep the data and the code in separate directories",
                         )
+
+
+def no_data_key(
+    number: int, service: ServiceBase, likely: Sequence[str], caution: str = ""
+) -> Finding:
+    """Return the finding for a service that is not confined, and has none of the three keys.
+
+    `likely` are the places that look like its data. The empty key is only described, since people
+    paste whatever ends an error.
+    """
+    sentences = [f"is missing, so a failover would start {service.name} without its data"]
+    if likely:
+        sentences.append(f"That seems to be in {', '.join(likely)}")
+    sentences.append(
+        "Name each place of its data in data, in shared_data if all machines mount it, or in "
+        "accept_local_data if it may be lost (docs/guides/data.md)"
+    )
+    sentences.append(caution)
+    sentences.append("A program that stores nothing takes an empty accept_local_data")
+    keys = tuple(f"services[{number}].{key}" for key in DATA_KEYS)
+    return Finding(keys, ". ".join(filter(None, sentences)))
 
 
 def _overlap(one: str, other: str) -> bool:

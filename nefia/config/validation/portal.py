@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from nefia.api.remarks.portal import PortalPortUnprotected
-from nefia.api.remarks.rechecks import RecheckUndecided
 from nefia.base.text import ip_of, is_loopback, parse_address
 from nefia.config.schema.keys import shown
 from nefia.config.schema.portal import EVERYBODY, PROXY_SOCKET, UNNAMED, PortalConfig
@@ -129,13 +128,8 @@ def unprotected_ports(services: Iterable[ServiceConfig]) -> Iterator[PortalPortU
                 yield PortalPortUnprotected(portal.name, portal.listen)
 
 
-def undecided_recheck(portal: PortalConfig) -> Iterator[RecheckUndecided]:
-    if portal.openid and portal.openid.recheck == UNNAMED and portal.recheck is None:
-        yield RecheckUndecided(portal.name)
-
-
 def compared_recheck(portal: PortalConfig) -> dict[str, object]:
-    """The default was empty until 0.9.0, so whether it applies is compared under another key."""
+    """0.10.0 compares a missing `recheck` like an empty one, and its default under another key."""
     if portal.openid is None:
         return {}
     if portal.openid.recheck != UNNAMED:

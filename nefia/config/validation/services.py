@@ -11,10 +11,9 @@ from urllib.parse import urlsplit
 from attrs import fields
 
 from nefia.api.remarks.hooks import EnvFileWritable
-from nefia.base.accounts import other_groups
 from nefia.base.container import is_container
 from nefia.config.environment import search_path
-from nefia.config.schema.service_base import SET_BY_NEFIA, Origin, ServiceBase
+from nefia.config.schema.service_base import SET_BY_NEFIA, ServiceBase
 from nefia.config.schema.services import CommandConfig, ProgramBase
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.config.schema.top_level import Config
@@ -194,25 +193,6 @@ def check_accounts(config: Config) -> Iterator[Finding]:
             except KeyError:
                 message = f'"{value}" is not a {name} of this machine; create it, or write another'
                 yield Finding((f"{key}.{name}",), message)
-
-
-def gained_groups(config: Config) -> Iterator[str]:
-    """Name the supplementary groups of the services that ran without them before the upgrade."""
-    import grp
-    import pwd
-
-    accounts = list(_accounts(config))
-    for number, service in enumerate(config.services):
-        own = {account for key, account in accounts if key.startswith(f"services[{number}]")}
-        for user, group in own if service.origin is Origin.CARRIED_OVER else ():
-            with suppress(KeyError):
-                gid = grp.getgrnam(group).gr_gid if group else pwd.getpwnam(user or "").pw_gid
-                if gids := other_groups(user, gid):
-                    names = ", ".join(grp.getgrgid(gid).gr_name for gid in gids)
-                    yield (
-                        f"{service.name} will gain the other groups of {user}: {names}. Take that "
-                        "user out of those that it must not have."
-                    )
 
 
 def check_no_accounts(config: Config) -> Iterator[Finding]:

@@ -1,17 +1,19 @@
 """Finds the commands, hooks, checks and units whose work would run outside their fence.
 
 Containers belong to their engine, and other units to systemd, so killing a service's processes
-leaves them running. The search is best effort, with the limits of `config.scripts`.
+leaves them running. What runs through `ssh` is another machine's business. The search is best
+effort, with the limits of `config.scripts`.
 """
 
 from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 
-from nefia.api.remarks.remark import KeyMissing, MachineFault
+from nefia.api.remarks.remark import Fault, MachineFault
 from nefia.api.remarks.unfenced import (
+    IN_COMMAND_LINE,
     AddressNotRemoved,
     CommandIsAlsoUnit,
     ContainersNotFenced,
@@ -23,10 +25,10 @@ from nefia.base.search_path import SearchPath
 from nefia.config import units
 from nefia.config.environment import search_path
 from nefia.config.schema.reactor import ReactorConfig
-from nefia.config.schema.service_base import Origin, ServiceBase
+from nefia.config.schema.service_base import ServiceBase
 from nefia.config.schema.services import CommandConfig, HookConfig
 from nefia.config.schema.top_level import Config
-from nefia.config.scripts import scripts_of
+from nefia.config.scripts import scripts_of, without_remote
 from nefia.config.validation import reactor
 from nefia.config.validation.findings import Finding
 
@@ -40,7 +42,6 @@ _STARTS_CONTAINERS = re.compile(
     rf"{_OPTIONS}[ \t]+(?:run|start|restart|up)(?![\w./-])"
 )
 _FOREGROUND_RUN = re.compile(rf"[ \t]run\b(?!{_OPTIONS}[ \t]+(?:--detach|-[it]*d[itpve]*)\b)")
-_REMOTE = re.compile(r"(?<![\w.])ssh[ \t][^;&|\n]*")
 _STARTS_UNIT = re.compile(
     r"""(?<![\w.-])(?:
         systemctl(?:[ \t]+-\S+)*[ \t]+(?:start|restart|reload-or-restart)
@@ -71,30 +72,29 @@ def check_starts(config: Config) -> Iterator[Finding]:
     Its scripts are a fact of the machine, since an edit must not keep the daemon from starting.
     """
     for number, service in enumerate(config.services):
-        if service.origin is Origin.CARRIED_OVER:
-            continue
-        for key, line in _unaccepted_lines(service):
-            for fault in _faults(service, key, _MENTION.sub("", line)):
+        for key, argv in _unaccepted(service):
+            for fault in _faults(service, key, _local_line(argv), IN_COMMAND_LINE):
                 yield Finding((f"services[{number}].{key}",), str(fault))
 
 
-def in_new_services(config: Config) -> Iterator[KeyMissing]:
-    """Yield the faults for which commands refuse this machine's scripts. Blocks."""
-    for service in config.services if config.cluster.may_lead else ():
-        if service.origin is not Origin.CARRIED_OVER:
-            yield from unfenced_starts(service)
+def unfenced_starts(services: Iterable[ServiceBase]) -> Iterator[Fault]:
+    """Yield a fault for each command that starts such things, or whose scripts do. Blocks.
 
-
-def unfenced_starts(service: ServiceBase) -> Iterator[KeyMissing]:
-    """Yield a fault for each command that starts such things, or whose scripts do. Blocks."""
-    for key, line in _unaccepted_lines(service):
-        yield from _faults(service, key, _with_scripts(line, search_path(service, key)))
+    Of several lines that do the same, the fault names the first.
+    """
+    for service in services:
+        for key, argv in _unaccepted(service):
+            first: dict[str, Fault] = {}
+            for place, command in _commands(argv, search_path(service, key)):
+                for fault in _faults(service, key, command, place):
+                    first.setdefault(fault.code(), fault)
+            yield from first.values()
 
 
 def command_faults(
     services: Iterable[ServiceBase], *, is_fresh: bool = True
 ) -> Iterator[MachineFault]:
-    """Yield the faults that even a command from before the upgrade has. Blocks.
+    """Yield a fault for each command whose program runs as a unit. Blocks.
 
     Unless it `is_fresh`, an earlier answer of systemd may be used.
     """
@@ -106,10 +106,9 @@ def command_faults(
     ungated = [*filter(units.runs_ungated, loaded)]
     for command in commands:
         search = search_path(command, "run")
-        for script in scripts_of(" ".join(command.run), search):
-            for place, line in script.lines():
-                if _SYSTEMD_RUN.search(_MENTION.sub("", line)):
-                    yield ScriptLeavesFence(command.name, place)
+        for place, line in _in_scripts(command.run, search):
+            if _SYSTEMD_RUN.search(line):
+                yield ScriptLeavesFence(command.name, place)
         for shown in ungated:
             if _runs_the_same(shown, " ".join(command.run), search):
                 yield CommandIsAlsoUnit(command.name, shown["Id"])
@@ -118,71 +117,96 @@ def command_faults(
 def unit_faults(shown: units.Shown) -> Iterator[UnitLeavesFence]:
     """Yield a fault for each key of a unit that starts such things, or whose scripts do. Blocks."""
     for key in units.STARTING_KEYS:
-        lines = [_OWN_INIT_SCRIPT.sub(r"\1", it) for it in units.command_lines(shown[key])]
-        text = "\n".join(_with_scripts(line, units.search_path(shown)) for line in lines)
         # A step that waits for systemd-run has ended before the unit's real work begins.
         systemd_run = _SYSTEMD_RUN if key == "ExecStart" else _DETACHED_SYSTEMD_RUN
-        if _STARTS_CONTAINERS.search(_IN_OWN_CGROUP.sub("", text)):
-            yield UnitLeavesFence(shown["Id"], key, "containers")
-        elif systemd_run.search(text) or _STARTS_UNIT.search(text):
-            yield UnitLeavesFence(shown["Id"], key, "another unit")
+        for place, command in _commands_of_unit(shown, key):
+            if _STARTS_CONTAINERS.search(_IN_OWN_CGROUP.sub("", command)):
+                yield UnitLeavesFence(shown["Id"], key, "containers", place)
+                break
+            if systemd_run.search(command) or _STARTS_UNIT.search(command):
+                yield UnitLeavesFence(shown["Id"], key, "another unit", place)
+                break
 
 
-def left_by_handler(shown: units.Shown) -> str:
-    """Return what a oneshot unit leaves running, as `UnitLeavesFence.what`, or "". Blocks."""
-    lines = (line for key in units.STARTING_KEYS for line in units.command_lines(shown[key]))
-    return _left_by("\n".join(_with_scripts(line, units.search_path(shown)) for line in lines))
+def left_by_handler(shown: units.Shown) -> tuple[str, str] | None:
+    """Return what a oneshot unit leaves running and where, as `UnitLeavesFence` has it. Blocks."""
+    for key in units.STARTING_KEYS:
+        for place, command in _commands_of_unit(shown, key):
+            if left := _left_by(command):
+                return left, place
+    return None
 
 
-def _left_by(commands: str) -> str:
-    """Return what brief commands, such as a check, leave running on this machine, or "".
+def _left_by(command: str) -> str:
+    """Return what a brief command, such as a check, leaves running, or "".
 
     A container in the foreground is a probe or a job, which ends by itself.
     """
-    local = _REMOTE.sub("", commands)
-    if _STARTS_CONTAINERS.search(_FOREGROUND_RUN.sub(" ;", local)):
+    if _STARTS_CONTAINERS.search(_FOREGROUND_RUN.sub(" ;", command)):
         return "containers"
-    if _STARTS_UNIT.search(local) or _DETACHED_SYSTEMD_RUN.search(local):
+    if _STARTS_UNIT.search(command) or _DETACHED_SYSTEMD_RUN.search(command):
         return "another unit"
     return ""
 
 
-def _with_scripts(line: str, search: SearchPath) -> str:
-    """Return the commands of a line and of its scripts."""
-    scripts = (each.commands() for each in scripts_of(line, search))
-    return _MENTION.sub("", "\n".join([line, *scripts]))
+def _commands_of_unit(shown: units.Shown, key: str) -> Iterator[tuple[str, str]]:
+    for line in units.command_lines(shown[key]):
+        yield from _commands(_OWN_INIT_SCRIPT.sub(r"\1", line).split(), units.search_path(shown))
 
 
-def _unaccepted_lines(service: ServiceBase) -> Iterator[tuple[str, str]]:
+def _commands(argv: Sequence[str], search: SearchPath) -> Iterator[tuple[str, str]]:
+    """Yield the place and the text of what a command line and its scripts run on this machine."""
+    yield IN_COMMAND_LINE, _local_line(argv)
+    yield from _in_scripts(argv, search)
+
+
+def _in_scripts(argv: Sequence[str], search: SearchPath) -> Iterator[tuple[str, str]]:
+    for script in scripts_of(_without_ssh(argv), search, only_local=True):
+        for place, command in script.local_commands():
+            yield place, _MENTION.sub("", command)
+
+
+def _local_line(argv: Sequence[str]) -> str:
+    return _MENTION.sub("", _without_ssh(argv))
+
+
+def _without_ssh(argv: Sequence[str]) -> str:
+    """Return a command as one line. If its program is `ssh`, no shell reads that line here."""
+    if argv and os.path.basename(argv[0]) == "ssh":
+        return ""
+    return without_remote(" ".join(argv))
+
+
+def _unaccepted(service: ServiceBase) -> Iterator[tuple[str, Sequence[str]]]:
+    """Yield each of a service's commands after its key, unless it has `accept_unfenced`."""
     if service.accept_unfenced:
         return
     for key in (*STARTING_KEYS, *CHECKING_KEYS):
         if argv := getattr(service, key, ()):
-            yield key, " ".join(argv)
+            yield key, argv
     if isinstance(service, ReactorConfig):
-        for key, words in reactor.command_lines(service):
-            yield key, " ".join(words)
+        yield from reactor.command_lines(service)
 
 
-def _faults(service: ServiceBase, key: str, commands: str) -> Iterator[KeyMissing]:
+def _faults(service: ServiceBase, key: str, command: str, place: str) -> Iterator[Fault]:
     if key not in STARTING_KEYS:  # A check, or a Reactor's `exec`.
-        left = _left_by(commands)
+        left = _left_by(command)
         if left == "containers":
-            yield ContainersNotFenced(service.name, key)
+            yield ContainersNotFenced(service.name, key, place)
         elif left:
-            yield UnitNotFenced(service.name, key)
+            yield UnitNotFenced(service.name, key, place)
         return
-    if isinstance(service, HookConfig) and not service.on_demote and _ADDS_ADDRESS.search(commands):
-        yield AddressNotRemoved(service.name)
-    if _STARTS_CONTAINERS.search(commands):
-        yield ContainersNotFenced(service.name, key)
+    if isinstance(service, HookConfig) and not service.on_demote and _ADDS_ADDRESS.search(command):
+        yield AddressNotRemoved(service.name, place)
+    if _STARTS_CONTAINERS.search(command):
+        yield ContainersNotFenced(service.name, key, place)
     # An `on_demote` is no fence: it may run late, and an enabled unit starts at a standby's boot.
-    leaves_unit = _STARTS_UNIT.search(commands)
-    # For `run`, systemd-run is refused even if the service ran before.
+    leaves_unit = _STARTS_UNIT.search(command)
+    # For `run`, systemd-run has a fault of its own.
     systemd_run = _SYSTEMD_RUN if key == "before_start" else _DETACHED_SYSTEMD_RUN
-    leaves_transient_unit = key != "run" and systemd_run.search(commands)
+    leaves_transient_unit = key != "run" and systemd_run.search(command)
     if leaves_unit or leaves_transient_unit:
-        yield UnitNotFenced(service.name, key)
+        yield UnitNotFenced(service.name, key, place)
 
 
 def _runs_the_same(shown: units.Shown, line: str, search: SearchPath) -> bool:

@@ -26,7 +26,6 @@ from nefia.base.text import nesting
 from nefia.net.call import RAW, Call, Form, UnknownCall
 from nefia.net.calls import Calls
 from nefia.net.channel import MAX_ASK_BYTES
-from nefia.net.old_calls import FIRST_UNTAGGED
 from nefia.node.replication.replica import Replica
 from nefia.state.codec import Malformed
 from nefia.state.limits import MAX_LEVELS
@@ -65,7 +64,7 @@ _LINES = Form(Forwarded.encode, Forwarded.decode)
 _MAX_BYTES = MAX_ASK_BYTES - 1
 """One byte is left for the call's number, which identifies the call on the wire."""
 ACTION = Call(
-    FIRST_UNTAGGED,  # Number 32, which `old_calls` sends without its number.
+    32,
     _LINES,
     RAW,
     changes=True,

@@ -19,7 +19,6 @@ from nefia.api.remarks.data import DataLeft
 from nefia.base.errors import Conflict
 from nefia.base.text import listed
 from nefia.config import Config
-from nefia.config.confinement import replacing_old_commands
 from nefia.config.data_places import Place, layout_of
 from nefia.config.kinds import problems
 from nefia.config.push.plan import lacking
@@ -63,7 +62,6 @@ def new_obstacles(
     if os.geteuid() == 0:
         # Loading the plan could not see the PATH in an `env_file` that the push brings.
         found += [f"{each.keys[0]}: {each.message}" for each in check_ownership(pushed)]
-    found += replacing_old_commands(running, pushed)
     after = [*faults, *machine_faults.of_checks(pushed)]
     found += _added(pushed, machine_faults.of_checks(running), after)
     hint = "first add the service to this node's file, with its own interface"

@@ -29,8 +29,7 @@ from nefia.base.text import printable
 from nefia.config import ServiceConfig
 from nefia.config.confinement import unconfinable
 from nefia.config.files.sparing import data_in_files
-from nefia.config.kinds import missing_keys, problems
-from nefia.config.schema.service_base import Origin
+from nefia.config.kinds import faults_here, problems
 from nefia.config.service_files import files_in_keys
 from nefia.config.validation.check_scripts import script_faults
 from nefia.config.validation.cluster import needs_nftables
@@ -38,7 +37,7 @@ from nefia.config.validation.hook_links import missing_links
 from nefia.config.validation.portal import unprotected_ports
 from nefia.config.validation.service_programs import NEEDED_TO_START, missing_programs
 from nefia.config.validation.services import open_env_files
-from nefia.config.validation.unfenced import command_faults
+from nefia.config.validation.unfenced import command_faults, unfenced_starts
 from nefia.node.placement.member_health import MAX_REASON_CHARACTERS, ROLE, MemberHealth
 from nefia.raft.leader_preference import FailedChecks
 from nefia.services.checks.health import Health
@@ -411,9 +410,8 @@ class EligibilityCheck:
 def _may_have_remarks(service: ServiceConfig) -> bool:
     keys = (*NEEDED_TO_START, "can_run", "rules", "listen", "units")
     runs_programs = any(getattr(service, key, ()) for key in keys)
-    is_old = service.origin is not Origin.NEW
     has_settings = bool(service.env or service.all_files)
-    return runs_programs or is_old or service.created_interface is not None or has_settings
+    return runs_programs or service.created_interface is not None or has_settings
 
 
 def _remarks_on(node_id: str, services: Sequence[ServiceConfig]) -> list[Remark]:
@@ -425,7 +423,8 @@ def _remarks_on(node_id: str, services: Sequence[ServiceConfig]) -> list[Remark]
         *command_faults(services, is_fresh=False),
         *open_env_files(services),
         *unprotected_ports(services),
-        *missing_keys(services),
+        *unfenced_starts(services),
+        *faults_here(services),
         *unconfinable(services),
     ]
 

@@ -21,8 +21,8 @@ from attrs import evolve, field, frozen
 from msgspec.structs import replace
 
 from nefia.base.errors import DataDamaged, NewerFormat
-from nefia.config.carried_over import Record
 from nefia.config.files.sets import FileSet
+from nefia.migrations.carried_over import Record
 
 FORMAT = 2
 MAX_BYTES = 2**31
@@ -59,7 +59,7 @@ class Manifest:
     lacks_push: bool = False
     """Whether the node had not installed the newest push, so that its files were out of date."""
     carried_over: Record = None
-    """The services that ran before the upgrade. A backup of 0.9.0 does not say, since all did."""
+    """The services that are older than 0.10.0, or None if any may be."""
 
 
 @frozen

@@ -159,7 +159,7 @@ async def test_a_missing_unit_refuses_the_push(three, monkeypatch):
 
     monkeypatch.setattr("nefia.provisioning.push.requirements.why_cannot_run", why_cannot_run)
     with (three.directory("n1") / "nefia.yaml").open("a") as file:
-        file.write("  - {name: web, kind: systemd, unit: web.service}\n")
+        file.write("  - {name: web, kind: systemd, accept_local_data: [], unit: web.service}\n")
     with pytest.raises(InvalidConfiguration, match=r"n2: web\.service is not installed"):
         await three.check("n1")
 

@@ -87,7 +87,7 @@ def test_of_a_services_files_the_private_ones_and_the_keys_are_secrets(tmp_path)
     ("service", "secret"),
     [
         ("kind: command, run: [/bin/true], env_file: {}/variables", "variables"),
-        ("kind: compose, file: {}/compose.yaml", ".env"),
+        ("kind: compose, accept_local_data: [], file: {}/compose.yaml", ".env"),
     ],
 )
 def test_a_services_environment_file_is_a_secret_whatever_its_mode(tmp_path, service, secret):

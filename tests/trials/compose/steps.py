@@ -53,6 +53,12 @@ def settled(site: Site, service: str) -> DockerHost:
     return at_leisure(find, f"one machine runs {service}", MOVE_SECONDS)[0]
 
 
+def only_project(name: str) -> str:
+    """Return `services:` with one project, which stores nothing."""
+    keys = f"file: /srv/{name}/compose.yaml, accept_local_data: []"
+    return f"services: [{{name: {name}, kind: compose, {keys}}}]\n"
+
+
 def push(site: Site, services: str) -> None:
     at_leisure(lambda: all_could_lead(site), "all machines could lead", MOVE_SECONDS)
     set_services(site.machines[0], services)
@@ -64,6 +70,8 @@ def deployed(site: Site, name: str, text: str, keys: str = "") -> Iterator[Docke
     """Run a project as the only service, and yield its leader. `keys` are in YAML's flow style."""
     site.machines[0].write(f"srv/{name}/compose.yaml", text)
     file = f"/srv/{name}/compose.yaml"
+    if "data:" not in keys:
+        keys = f"accept_local_data: [], {keys}"
     try:
         push(site, f"services: [{{name: {name}, kind: compose, file: {file}, {keys}}}]\n")
         yield settled(site, name)

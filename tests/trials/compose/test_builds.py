@@ -7,7 +7,11 @@ from tests.trials.compose.machines import make_image
 from tests.trials.compose.steps import push, settled
 
 SERVICES = """services:
-  - {name: shop, kind: compose, file: /srv/shop/compose.yaml, files: [/srv/shop/web]}
+  - name: shop
+    kind: compose
+    file: /srv/shop/compose.yaml
+    files: [/srv/shop/web]
+    accept_local_data: []
 """
 FILES = {
     "srv/shop/compose.yaml": "services: {web: {build: web, image: web, command: serve}}\n",

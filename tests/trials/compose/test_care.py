@@ -6,7 +6,7 @@ import pytest
 
 from tests.lab.procedures import PUSH, status_of
 from tests.trials.compose.machines import make_image
-from tests.trials.compose.steps import all_could_lead, deployed, push, settled
+from tests.trials.compose.steps import deployed, only_project, settled
 from tests.trials.programs.steps import MOVE_SECONDS, set_services
 from tests.waiting import at_leisure
 
@@ -75,7 +75,10 @@ def test_a_machine_without_an_external_network_is_not_ready(site):
     first = site.machines[0]
     text = project("networks: [proxy]", "networks: {proxy: {name: my-proxy, external: true}}")
     first.write("srv/blog/compose.yaml", text)
-    set_services(first, "services: [{name: blog, kind: compose, file: /srv/blog/compose.yaml}]\n")
+    set_services(
+        first,
+        only_project("blog"),
+    )
     remedy = re.search(r"run (docker network create [\w-]+)", first.type(PUSH, fails=True))[1]
     for machine in site.machines:
         machine.type(remedy)
@@ -100,30 +103,6 @@ def test_a_volume_that_exists_with_other_options_is_refused(site):
         assert "size=" not in refusal
         first.write("srv/mail/compose.yaml", in_memory("spool2", "2m"))
         first.type(PUSH)
-
-
-def test_a_project_from_before_the_upgrade_goes_on_and_gains_no_fault(site):
-    """A node that has a log and no record of its services is one that has just been upgraded."""
-    first = site.machines[0]
-    services = "services: [{name: proxy, kind: compose, file: /srv/proxy/compose.yaml}]\n"
-    old = "volumes: ['/var/run/docker.sock:/d.sock:ro'], uts: host"
-    for machine in site.machines:
-        machine.type("systemctl stop nefia && rm /var/lib/nefia/carried-over.json")
-        machine.write("srv/proxy/compose.yaml", project(old))
-        set_services(machine, services)
-        assert "is correct" in machine.type("nefia config check")
-        machine.type("systemctl start nefia")
-    leader = at_leisure(lambda: [it for it in site.machines if ids(it)], "it runs", MOVE_SECONDS)[0]
-    faults = {"project_not_fenced", "compose_key_unsupported"}
-    at_leisure(lambda: faults <= codes(leader), "status has the faults")
-
-    first.write("srv/proxy/compose.yaml", project(f"{old}, privileged: true"))
-    assert "web of proxy has privileged" in first.type(PUSH, fails=True)
-    first.write("srv/proxy/compose.yaml", project(old.removesuffix(", uts: host")))
-    set_services(first, services.replace("}]", ", accept_unfenced: true}]"))
-    first.type(PUSH)
-    at_leisure(lambda: all_could_lead(site), "the faults are gone", MOVE_SECONDS)
-    push(site, "services: []\n")
 
 
 def test_a_project_with_a_volume_in_data_runs_only_on_its_holder(site):

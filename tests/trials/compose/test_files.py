@@ -9,7 +9,9 @@ from tests.trials.compose.machines import make_image
 from tests.trials.compose.steps import push, settled
 from tests.waiting import at_leisure
 
-SERVICES = "services: [{name: shop, kind: compose, file: /srv/shop/compose.yaml}]\n"
+SERVICES = (
+    "services: [{name: shop, kind: compose, accept_local_data: [], file: /srv/shop/compose.yaml}]\n"
+)
 PROJECT = """
 include: [parts/cache.yaml]
 services:

@@ -6,7 +6,7 @@ import pytest
 
 from tests.lab.procedures import PUSH
 from tests.trials.compose.machines import make_image
-from tests.trials.compose.steps import all_could_lead, deployed, settled
+from tests.trials.compose.steps import all_could_lead, deployed, only_project, settled
 from tests.trials.programs.steps import MOVE_SECONDS, set_services
 from tests.waiting import at_leisure
 
@@ -69,6 +69,9 @@ def test_local_data_is_refused_until_it_is_accepted_and_is_never_deleted(site):
         assert "/etc/hostname" not in refusal
     assert not any(machine.containers("--all") for machine in site.machines)
 
+    service = "{name: db, kind: compose, file: /srv/db/compose.yaml, accept_local_data: []}"
+    set_services(first, f"services: [{service}]\n")
+    refusal = first.type(PUSH, fails=True)
     [advice] = re.findall(r"accept_local_data: \[.*?\]", refusal)
     with deployed(site, "db", DATABASE, advice) as leader:
         leader.type("docker exec db-db-1 touch /rows/first /data/first")
@@ -90,7 +93,10 @@ def test_an_error_of_compose_quotes_no_secret(site, file, text):
     first = site.machines[0]
     first.write("srv/typo/compose.yaml", "services: {db: {image: db}}")
     first.write(f"srv/typo/{file}", text)
-    set_services(first, "services: [{name: typo, kind: compose, file: /srv/typo/compose.yaml}]\n")
+    set_services(
+        first,
+        only_project("typo"),
+    )
     refusal = first.type("nefia config check", fails=True)
     assert "docker compose refuses /srv/typo/compose.yaml" in refusal
     assert "hunter2" not in refusal
@@ -101,7 +107,10 @@ def test_what_only_one_machine_has_is_named_before_any_failover(site):
     first.write("srv/site/compose.yaml", READS_FILES)
     first.write("srv/site/www/index.html", "hello")
     first.write("srv/site/token", "hunter2")
-    set_services(first, "services: [{name: site, kind: compose, file: /srv/site/compose.yaml}]\n")
+    set_services(
+        first,
+        only_project("site"),
+    )
     assert "uses GREETING without a value" in first.type("nefia config check", fails=True)
     first.write("srv/site/.env", "GREETING=\n")
     notes = first.type("nefia config check")
@@ -132,7 +141,7 @@ def test_a_container_that_is_unhealthy_from_its_start_is_named(site):
     leader = site.healthy()
     try:
         first = site.machines[0]
-        services = "services: [{name: sick, kind: compose, file: /srv/sick/compose.yaml}]\n"
+        services = only_project("sick")
         at_leisure(lambda: all_could_lead(site), "all machines could lead", MOVE_SECONDS)
         set_services(first, services)
         first.type(f"{PUSH} >/dev/null 2>&1 &")  # It waits for the end of the start.

@@ -192,9 +192,8 @@ def test_a_shop_with_local_data_and_the_programs_around_it(site, outside, visito
     holder = site.machines[0]
     prepare = ["/srv/shop/venv/bin/pip install 'celery[redis]'", "usermod -aG adm shop"]
     install(site, WITH_DATA, prepare)
-    make_directory, accept, push = (command for command, _ in commands(ACCEPTING))
+    accept, push = (command for command, _ in commands(ACCEPTING))
     lead_with(site, holder)
-    holder.type(make_directory)
 
     set_services(holder, SERVICES.text)
     refusal = holder.type(PUSH, fails=True)
@@ -202,8 +201,7 @@ def test_a_shop_with_local_data_and_the_programs_around_it(site, outside, visito
     assert "data, shared_data or accept_local_data" in refusal
     assert "ReadWritePaths" not in refusal
 
-    shop, _, _ = SERVICES.text.partition("    accept_local_data:")
-    set_services(holder, shop + DATA_KEYS.text + OTHERS.text.removeprefix("services:\n"))
+    set_services(holder, SERVICES.text + DATA_KEYS.text + OTHERS.text.removeprefix("services:\n"))
     assert "/var/lib/shop" in (holder.root / YAML).read_text()
     holder.type(accept)
     holder.type(f"{push} --yes")

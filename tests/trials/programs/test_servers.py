@@ -122,6 +122,7 @@ NGINX_UNIT = Server(
     services=f"""{BEHIND_THE_VIRTUAL_IP}
   - name: web
     kind: systemd
+    accept_local_data: []
     unit: nginx.service
 """,
     unit="nginx.service",

@@ -17,7 +17,13 @@ def as_unit(worker, unit, service, **changes):
     files |= changes.pop("files", worker.files)
     template, is_instance, _ = unit.partition("@")
     group = f"system-{template}.slice/{unit}" if is_instance else unit
-    return evolve(worker, keys=f"kind: systemd, unit: '{unit}'", unit=group, files=files, **changes)
+    return evolve(
+        worker,
+        keys=f"kind: systemd, accept_local_data: [], unit: '{unit}'",
+        unit=group,
+        files=files,
+        **changes,
+    )
 
 
 def behind_shell(worker, line):

@@ -11,6 +11,7 @@ HAPROXY = "etc/haproxy/haproxy.cfg"
 SERVICE = f"""\
   - name: haproxy
     kind: systemd
+    accept_local_data: []
     unit: haproxy
     files: [/{HAPROXY}]
     validate: [haproxy, -c, -f, /{HAPROXY}]

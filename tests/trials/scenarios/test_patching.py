@@ -38,7 +38,7 @@ SLOW_RESTART = "systemctl restart --no-block nefia-guard; sleep 0.2; systemctl r
 """The two requests of `RESTART` race with systemd's work on the first. Here they always lose."""
 SERVICES = """\
 services:
-  - {name: unit, kind: systemd, unit: sleeper.service}
+  - {name: unit, kind: systemd, accept_local_data: [], unit: sleeper.service}
   - name: worker
     kind: command
     run: [/usr/bin/nefia, queue, work, --queue=jobs, --, flock, /run/job, touch, /run/job.done]

@@ -28,7 +28,9 @@ def test_only_the_leader_runs_postgresql(site: Site, hub: ManualHub):
     first, second = hub.form(PATIENT, count=2)
     server = f"postgresql@{first.run('ls', '/etc/postgresql').stdout.strip()}-main"
     lead_with(site, first)
-    append(first, "  - {name: db, kind: systemd, unit: postgresql.service}\n")
+    append(
+        first, "  - {name: db, kind: systemd, accept_local_data: [], unit: postgresql.service}\n"
+    )
     assert f"{server}.service" in first.type("nefia config check")
     first.type(PUSH)
     second.type("systemctl start postgresql")
@@ -36,7 +38,7 @@ def test_only_the_leader_runs_postgresql(site: Site, hub: ManualHub):
     for machine in site.powered:
         assert f"{server}.service" in machine.type(CHECK, fails=True)
 
-    main = f"  - {{name: main, kind: systemd, unit: {server}}}\n"
+    main = f"  - {{name: main, kind: systemd, accept_local_data: [], unit: {server}}}\n"
     edit(first, "  - {name: db,", main + "  - {name: db,")
     assert server not in first.type("nefia config check")
     first.type(PUSH)

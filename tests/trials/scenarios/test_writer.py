@@ -18,6 +18,7 @@ WantedBy=multi-user.target
 SERVICE = """\
   - name: app
     kind: systemd
+    accept_local_data: []
     unit: app
     files: [/srv/app/conf.d]
     reload: true

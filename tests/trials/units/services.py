@@ -15,9 +15,10 @@ OTHERS = r"""
   - {name: wg0, kind: wireguard, config: /etc/wireguard/wg0.conf}
   - name: stubborn
     kind: systemd
+    accept_local_data: []
     unit: stubborn@a\x2db
     env: {PATH: "/opt/none", OWN: 'a "b" $c \d'}
-  - {name: echo, kind: systemd, unit: echo}
+  - {name: echo, kind: systemd, accept_local_data: [], unit: echo}
   - name: hidden
     kind: command
     run: [sh, -c, "trap '' TERM; setsid -f env -i sleep infinity; exec sleep infinity"]

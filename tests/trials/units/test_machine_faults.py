@@ -22,7 +22,7 @@ printf '#!/bin/sh\\nexit 101' > /usr/sbin/policy-rc.d && chmod +x /usr/sbin/poli
 apt-get install --yes --no-install-recommends postgresql
 rm /usr/sbin/policy-rc.d
 """
-DATABASE = "{name: db, kind: systemd, unit: postgresql.service}"
+DATABASE = "{name: db, kind: systemd, accept_local_data: [], unit: postgresql.service}"
 JOB = "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=/bin/date\n"
 
 
@@ -91,7 +91,9 @@ def test_a_timer_on_another_server_fails_the_push(site):
     third = site.machines[2]
     third.write("etc/systemd/system/job.timer", "[Timer]\nOnCalendar=yearly\n")
     third.type("systemctl daemon-reload && systemctl start job.timer")
-    refusal = configure(site, "{name: job, kind: systemd, unit: job}").type(PUSH, fails=True)
+    refusal = configure(site, "{name: job, kind: systemd, accept_local_data: [], unit: job}").type(
+        PUSH, fails=True
+    )
     assert f"{third}: unit_has_timer" in refusal
 
 
@@ -100,7 +102,7 @@ def test_a_unit_with_a_state_directory_has_to_say_where_its_data_is(site):
     for machine in site.machines:
         machine.write("etc/systemd/system/shop.service", unit)
     refusal = configure(site, "{name: shop, kind: systemd, unit: shop}").type(PUSH, fails=True)
-    assert "unit_data_not_declared" in refusal
+    assert "services[0].data" in refusal
     assert "/var/lib/shop" in refusal
     assert "/var/lib/mail/out" in refusal
     configure(site, "{name: shop, kind: systemd, unit: shop, accept_local_data: []}").type(PUSH)
@@ -112,7 +114,10 @@ def test_the_parts_of_a_unit_have_to_be_services_too(site):
         refusal = first.type(command, fails=True)
         assert "postgresql.service leaves its work to postgresql@" in refusal
 
-    configure(site, re.search(r"\{name: .*?\}", refusal)[0], DATABASE).type(PUSH)
+    part = re.search(r"\{name: .*?\}", refusal)[0]
+    assert "/var/lib/postgresql" in configure(site, part, DATABASE).type(PUSH, fails=True)
+    part = part.replace("}", ", accept_local_data: [/var/lib/postgresql]}")
+    configure(site, part, DATABASE).type(PUSH)
     leader = site.healthy()
     only_leader = [each is leader for each in site.machines]
     at_leisure(lambda: [*map(has_database, site.machines)] == only_leader, "one runs", MOVE_SECONDS)

@@ -23,8 +23,8 @@ kill $child
 """
 """Its job outlasts the request to stop. It needs its child, and the unit that is no worker."""
 SERVICES = """services:
-  - {name: web, kind: systemd, unit: web}
-  - {name: unit, kind: systemd, unit: worker, finishes_jobs: true}
+  - {name: web, kind: systemd, accept_local_data: [], unit: web}
+  - {name: unit, kind: systemd, accept_local_data: [], unit: worker, finishes_jobs: true}
   - {name: command, kind: command, run: [/opt/job, command, '6'], finishes_jobs: true, data: []}
 """
 

@@ -16,7 +16,7 @@ from tests.trials.units.steps import codes, configure
 from tests.waiting import at_leisure
 
 UNITS = "etc/systemd/system"
-APP = "{name: app, kind: systemd, unit: app.service}"
+APP = "{name: app, kind: systemd, accept_local_data: [], unit: app.service}"
 SLEEPS = "[Service]\nExecStart=/bin/sleep 7777\n"
 AT_BOOT = "[Install]\nWantedBy=multi-user.target\n"
 SWITCHOVER = "nefia cluster transfer-leader"
@@ -109,7 +109,10 @@ def refusal(site) -> str:
     }
     install(site, files, then="systemctl enable app indexer cache")
     said = configure(site, APP).type(PUSH, fails=True)
-    helpers = [f"{{name: {it}, kind: systemd, unit: {it}}}" for it in ("mailer", "indexer")]
+    helpers = [
+        f"{{name: {it}, kind: systemd, accept_local_data: [], unit: {it}}}"
+        for it in ("mailer", "indexer")
+    ]
     configure(site, *helpers, APP).type(PUSH)
     at_leisure(lambda: runs_on(site, "app"), "it runs")
     return said
@@ -153,7 +156,8 @@ def test_a_unit_starts_from_its_edited_file_without_a_daemon_reload(site):
 def test_the_leader_alone_takes_no_new_unit_and_keeps_its_edit(site):
     [leader] = runs_on(site, "app")
     [standby] = {*site.machines[:2]} - {leader}
-    adding = f"sed -i 's/^services: \\[/&{{name: cache, kind: systemd, unit: cache}}, /' /{YAML}"
+    cache = "{name: cache, kind: systemd, unit: cache, accept_local_data: []}"
+    adding = f"sed -i 's/^services: \\[/&{cache}, /' /{YAML}"
     at_leisure(lambda: "config_drift" not in codes(leader, "remarks"), "the servers are equal")
     leader.type(adding)
     leader.type("nefia config check")
