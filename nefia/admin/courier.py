@@ -5,7 +5,8 @@ one more thread does whatever `held_tasks` says is due. Both may send the same r
 is harmless (`state.exchange`), so neither ever waits for the other's request.
 
 Below feature level 11 the daemon has no `queue_exchange`. The worker then claims one task at a
-time, and reports it by itself.
+time, and reports it by itself. A daemon below feature level 12 knows no `in_order`, and is asked
+without it.
 """
 
 from __future__ import annotations
@@ -178,7 +179,7 @@ class Courier:
         request.reports = _reports(finished)
         asked_at = boot_time()
         try:
-            answer = self._claimed(request)
+            answer = self._exchanged(request)
         except (Conflict, LeaseLost):  # This machine was set back, or the answer was lost for long.
             self._slot = new_request_id()
             return False
@@ -186,6 +187,14 @@ class Courier:
         self._settle(finished, answer)
         self._hold(answer.tasks, asked_at)
         return bool(answer.tasks)
+
+    def _exchanged(self, request: api.QueueExchange) -> api.Exchanged:
+        try:
+            return self._claimed(request)
+        except InvalidArgument:
+            if not request.in_order:
+                raise
+        return self._claimed(replace(request, in_order=False))
 
     def _claimed(self, claim: api.Claim[T]) -> T:
         ask = partial(self._client._change, claim, new_request_id(), claim.wait_ms / 1000)
@@ -261,7 +270,7 @@ class Courier:
             self._send_alone(held)
 
     def _send_together(self, finished: Sequence[Held]) -> None:
-        request = replace(self._wanted, reports=_reports(finished))
+        request = replace(self._wanted, reports=_reports(finished), in_order=False)
         self._settle(finished, self._client._retried(request))
 
     def _send_alone(self, held: Held) -> None:

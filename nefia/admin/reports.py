@@ -38,6 +38,10 @@ class AttemptFailed(Exception):
         self.short_error = short_error
 
 
+class AttemptPostponed(AttemptFailed):
+    """Returns a task that cannot begin yet, for `retry_after` seconds. It loses no attempt."""
+
+
 @dataclass(frozen=True)
 class ShortenableResult:
     """A result of `do`, with a short form that is stored if the state has no room for it."""
@@ -64,6 +68,8 @@ class Outcome:
         report = Report(task.id, task.token, "failed", error=shortened_error(failure.error))
         if failure.retry_after is not None:
             report.retry_after = duration_of("retry_after", failure.retry_after)
+        if isinstance(failure, AttemptPostponed):
+            report.outcome = "returned"
         short = replace(report, error=failure.short_error) if failure.short_error else None
         return cls(report, short)
 

@@ -40,6 +40,9 @@ class Worker:
 
     While tasks are very short, a few milliseconds' worth are claimed and reported together. A crash
     then repeats those. With `claim_ahead=False`, each task is reported before the next begins.
+
+    With `in_order`, the tasks of one host run one at a time and in the order of their pushes, also
+    among several workers. It needs a `queue`.
     """
 
     def __init__(
@@ -55,6 +58,7 @@ class Worker:
         lease: float = 30,
         time_limit: float | None = None,
         claim_ahead: bool = True,
+        in_order: bool = False,
     ) -> None:
         if _defers_its_work(do):
             raise _not_run("is an async function or a generator")
@@ -62,6 +66,8 @@ class Worker:
             raise InvalidArgument(
                 f"time_limit must be a number of seconds above 0, or None, not {time_limit!r}"
             )
+        if in_order and not queue:
+            raise InvalidArgument("in_order needs a queue")
         self._time_limit = time_limit
         self._client = client
         self._do = do
@@ -75,6 +81,7 @@ class Worker:
             or_no_host=or_no_host or False,
             order=order or "fair",
             lease=duration_of("lease", lease),
+            in_order=in_order,
         )
         self._stopping = False
         self._is_in_task = False

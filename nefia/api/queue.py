@@ -80,6 +80,15 @@ def is_lease_expiry(error: str) -> bool:
     return error == lease_expiry(error.partition('"')[2].rpartition('"')[0])
 
 
+NOT_BEGUN = "; the command has not begun"
+"""Ends the first line of the error if `queue work --ssh` has not sent the command to its host. Log
+entries depend on its text."""
+
+
+def has_not_begun(error: str) -> bool:
+    return error.partition("\n")[0].endswith(NOT_BEGUN)
+
+
 # Results.
 
 
@@ -125,8 +134,20 @@ class Task:
         return cls(**{field.name: task[field.name] for field in fields(cls)})
 
 
+class PlaceInOrder(Struct):
+    """Where a task stands among those of its queue and host."""
+
+    waits_for: str | None
+    """The id of the task that has the host's turn. Null unless this task waits behind it."""
+    overtaken_by: str | None
+    """The id of a later task that has run on the host, or that would run before a copy of this
+    done task. Null if there is none, or if this task is unfinished."""
+
+
 class OneTask(ReadResult, gc=False):
     task: Task
+    order: PlaceInOrder | UnsetType = UNSET
+    """Present in the answer to `queue_get` if the host's tasks are claimed with `in_order`."""
 
 
 class Pushed(Struct, gc=False):
@@ -221,6 +242,9 @@ class Swept(Struct):
     affected: int
     """The number of selected tasks that were changed."""
     cursor: NextCursor
+    overtaken: list[str] | UnsetType = UNSET
+    """The ids of the tasks that a retry skips, since a later task has run on their host. Absent if
+    there are none."""
 
 
 class WatchedTask(Struct):
@@ -434,9 +458,9 @@ class Report(Params):
     result: Json = NO_RESULT
     """For `done`, as in `queue_ack`."""
     error: str = ""
-    """For `failed`, as in `queue_fail`."""
+    """For `failed`, as in `queue_fail`. For `returned` with `retry_after`, why the task waits."""
     retry_after: Duration | None = None
-    """For `failed`, as in `queue_fail`."""
+    """For `failed`, as in `queue_fail`. From feature level 12 on, it delays a `returned` task."""
 
 
 class QueueExchange(Claim[Exchanged]):
@@ -456,8 +480,13 @@ class QueueExchange(Claim[Exchanged]):
     state keeps only the last `request_id` of the slot."""
     slot_counter: Integer = 0
     """The number of this claim within `slot`, from 1. It must be higher than the slot's last."""
+    in_order: bool = False
+    """Claim a task with a host only once the earlier tasks of its queue and host have finished. It
+    needs a `queue`, and has no effect below feature level 12."""
 
     def check(self) -> Self:
+        if self.in_order and not self.queue:
+            raise InvalidArgument('"in_order" needs a "queue"')
         if self.limit and not (self.slot and self.slot_counter and self.request_id):
             raise InvalidArgument('"limit" needs "slot", "slot_counter" and a "request_id"')
         if self.wait_ms and (self.reports or not self.limit):
@@ -477,6 +506,9 @@ class QueueRetry(Change[OneTask]):
 
     action = "queue_retry"
     id: TaskId
+    in_place: bool = False
+    """Keep the task's place among those of its host, instead of going to the end. An overtaken task
+    then gets `conflict` (feature level 12)."""
 
 
 class Sweep(Change[Swept]):
@@ -497,7 +529,7 @@ class QueueCancelAll(Sweep):
 
 
 class QueueRetryAll(Sweep):
-    """Apply `queue_retry` to all tasks in a state, 1000 in each request."""
+    """Apply `queue_retry` with `in_place` to all tasks in a state, 1000 in each request."""
 
     action = "queue_retry_all"
     state: Literal["dead", "cancelled"]

@@ -33,9 +33,10 @@ MAX_WAKEUPS_PER_TICK = 64
 MAX_LISTS_PER_TICK = 1024
 """The limit on due wait lists checked in one tick of the event loop."""
 
-Filter: TypeAlias = tuple[str, str]
-"""A queue and a host. Either may be "" to match any."""
-_LAST_FILTER: Filter = ("\U0010ffff", "")
+Filter: TypeAlias = tuple[str, str, bool]
+"""A queue, a host, and whether the claim is a `ClaimInOrder`. The queue and the host may be "" to
+match any."""
+_LAST_FILTER: Filter = ("\U0010ffff", "", False)
 """Sorts after every real filter."""
 
 
@@ -66,14 +67,16 @@ class Waiters:
         self._wakeup = trio.Event()
         replica.observers.append(self._on_change)
 
-    async def wait(self, queue: str, hosts: tuple[str, ...], seconds: float) -> None:
+    async def wait(
+        self, queue: str, hosts: tuple[str, ...], seconds: float, in_order: bool = False
+    ) -> None:
         """Wait until a claim may find a task, leadership ends or `seconds` have passed.
 
         Returning does not guarantee a task. `hosts` is as in `ClaimTasks`.
         """
         if self._replica.raft.leader is None:
             return
-        keys = [(queue, host) for host in hosts]
+        keys = [(queue, host, in_order) for host in hosts]
         event = trio.Event()
         for key in keys:
             self._lists.setdefault(key, _WaitList()).events[event] = None
@@ -114,7 +117,8 @@ class Waiters:
         elif len(offers) > len(self._lists):
             self._serve(list(self._lists))
         else:
-            self._serve(dict.fromkeys(key for offer in offers for key in filters(*offer)))
+            names = dict.fromkeys(name for offer in offers for name in filters(*offer))
+            self._serve([(*name, in_order) for name in names for in_order in (False, True)])
 
     def _serve(self, keys: Iterable[Filter]) -> None:
         """Wake as many claims as there are tasks for."""

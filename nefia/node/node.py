@@ -6,6 +6,7 @@ import math
 import secrets
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import partial
 from random import Random
 
 import msgspec
@@ -64,6 +65,7 @@ from nefia.node.monitors.config_drift import DriftMonitor
 from nefia.node.monitors.crash_loops import CrashLoops
 from nefia.node.monitors.dangers import RepairNotice, dangers_of_members
 from nefia.node.monitors.dead_tasks import DeadTasks
+from nefia.node.monitors.held_up_hosts import held_up_hosts
 from nefia.node.monitors.scheduled_jobs import ScheduledJobs
 from nefia.node.monitors.stalled_disks import report_stalls, stalled_disks_warning
 from nefia.node.monitors.standbys import StandbyMonitor
@@ -388,6 +390,7 @@ class Node:
         self._condition_recorder: ConditionRecorder | None = None
         self.conditions.add_source(self._own_conditions)
         self.conditions.add_source(DeadTasks(self.replica, self._clock).notices)
+        self.conditions.add_source(partial(held_up_hosts, self.replica))
         self.conditions.add_source(ScheduledJobs(self.replica, self._clock).notices)
         crash_loops = CrashLoops(self.replica, self._clock, lambda: self.placement.records.existing)
         self.conditions.add_source(crash_loops.notices)

@@ -15,6 +15,7 @@ from nefia.api.hub.plain_settings import plain_settings
 from nefia.state.commands import NewTask, OpenSession, PutValue
 from nefia.state.records import (
     DONE,
+    NUMBER_BYTES,
     AnswerOutcome,
     ApplicationOutcome,
     Grant,
@@ -24,6 +25,7 @@ from nefia.state.records import (
     LeasesOutcome,
     LoggedConnection,
     Outcome,
+    OvertakenOutcome,
     PeerProfile,
     Person,
     PushedOutcome,
@@ -186,6 +188,8 @@ def of_outcome(outcome: Outcome) -> int:
     match outcome:
         case LeasesOutcome(leases):
             return REQUEST_BYTES + LEASE_BYTES * len(leases)
+        case OvertakenOutcome(overtaken=numbers):
+            return REQUEST_BYTES + NUMBER_BYTES * len(numbers)
         case SessionOutcome(session):
             return REQUEST_BYTES + of_session(session)
         case TunnelOutcome(peer):

@@ -42,6 +42,7 @@ from nefia.state.memory_limit import Budget
 from nefia.state.queue import share
 from nefia.state.queue.index import timer_ms
 from nefia.state.queue.keys import SpentKeys
+from nefia.state.queue.order import HostOrders
 from nefia.state.queue.schedules import Job, scheduled_jobs
 from nefia.state.queue.tasks import Queue, interned
 from nefia.state.records import (
@@ -55,6 +56,7 @@ from nefia.state.records import (
     Denial,
     Event,
     ExchangeOutcome,
+    HostOrder,
     KeyValue,
     LeasesOutcome,
     Memory,
@@ -73,6 +75,7 @@ from nefia.state.records import (
     StateLimit,
     Statement,
     Task,
+    TaskPlace,
     TaskRetention,
     TasksOutcome,
     TaskState,
@@ -102,7 +105,16 @@ INITIAL_COUNTERS = Counters(0, 0, 0, 0, 0, 0)
 _FINISHED = (TaskState.DONE, TaskState.DEAD, TaskState.CANCELLED)
 
 _OWN_RECORDS: dict[Restore, tuple[type[Record], ...]] = {
-    Restore.REPLACE: (Session, Task, SpentKey, Period, DeadTaskFate, KeyValue),
+    Restore.REPLACE: (
+        Session,
+        Task,
+        SpentKey,
+        Period,
+        DeadTaskFate,
+        HostOrder,
+        TaskPlace,
+        KeyValue,
+    ),
     Restore.KEEP: (
         Counters,
         StateLimit,
@@ -170,6 +182,8 @@ class Machine:
         self._queue.spent = SpentKeys(of[SpentKey])
         for fate in of[DeadTaskFate]:
             self._queue.set_fate(fate)
+        for record in (*of[HostOrder], *of[TaskPlace]):
+            self._queue.order.load(record)
         self.kv = KvStore(of[KeyValue], self._queue)
         self._requests = RequestCache(of[Request], self._queue.table.get, of[Slot])
         self._history = History(of[Event])
@@ -297,12 +311,14 @@ class Machine:
             commands.ClaimTasksV4: queue.claim,
             commands.ClaimOldestTasksV4: queue.claim,
             commands.ClaimInSlot: queue.claim,
+            commands.ClaimInOrder: queue.claim,
             commands.ExtendTask: queue.extend,
             commands.AckTask: queue.ack,
             commands.AckAction: queue.ack_action,
             commands.AckWithLongResult: queue.ack,
             commands.FailTask: queue.fail,
             commands.FailWithLongError: queue.fail,
+            commands.PostponeTask: queue.fail,
             commands.ReleaseClaim: _weakly(self._release_claim),
             commands.ReleaseDelivery: _weakly(self._release_claim),
             commands.CancelTask: queue.cancel,
@@ -624,6 +640,8 @@ class Machine:
             + self._queue.table.digest()
             + self._queue.index.periods.digest()
             + self._queue.dead.fates.digest()
+            + self._queue.order.hosts.digest()
+            + self._queue.order.places.digest()
             + hash_sum([self._queue.keeping])
             + hash_sum([self._queue.retention])
             + self._queue.spent.table.digest()
@@ -733,6 +751,11 @@ class Machine:
     def dead_task_keeping(self) -> DeadTaskKeeping | None:
         return self._queue.keeping
 
+    @property
+    def host_orders(self) -> HostOrders:
+        """The order of each host's tasks. Only read it."""
+        return self._queue.order
+
     def scheduled_jobs(self) -> list[Job]:
         return [*scheduled_jobs(self._queue)]
 
@@ -755,7 +778,7 @@ class Machine:
         """Return the recent throughput of a queue."""
         return self._queue.index.bucket(queue, "").counter.rates(self.time_ms)
 
-    def next_ready_ms(self, queue: str = "", host: str = "") -> int | None:
+    def next_ready_ms(self, queue: str = "", host: str = "", in_order: bool = False) -> int | None:
         """Return the earliest known time at which a claim with these filters ("": any) finds a
         task.
 
@@ -764,7 +787,7 @@ class Machine:
         pending: leased tasks are expected to complete.
         """
         bucket = self._queue.index.bucket(queue, host)
-        if bucket.ready:
+        if bucket.ready and (not in_order or self._queue.order.claimable(queue, host)):
             return self.time_ms
         return timer_ms(bucket.delayed[0]) if bucket.delayed else None
 
@@ -792,8 +815,10 @@ class Machine:
         self._queue.changes = 0
         return changes
 
-    def ready(self, queue: str, host: str) -> int:
+    def ready(self, queue: str, host: str, in_order: bool = False) -> int:
         """Return how many tasks a claim with these filters ("": any) could take."""
+        if in_order:
+            return self._queue.order.claimable(queue, host)
         return len(self._queue.index.bucket(queue, host).ready)
 
     @property
@@ -835,6 +860,8 @@ class Machine:
         session_ids = list(self._sessions.ids)
         periods = self._queue.index.periods.records
         fates = self._queue.dead.fates.records
+        host_orders = self._queue.order.hosts.records
+        places = self._queue.order.places.records
         events = self._history.table.records
         event_numbers = self._history.numbers()
         own: Iterator[Record] = chain(
@@ -845,6 +872,8 @@ class Machine:
             map(periods.__getitem__, sorted(periods)),
             tasks,
             map(fates.__getitem__, sorted(fates)),
+            map(host_orders.__getitem__, sorted(host_orders)),
+            map(places.__getitem__, sorted(places)),
             self.kv.table.snapshot(),
             self._queue.spent.table.snapshot(),
             (without_texts(request, tasks.get) for request in requests),

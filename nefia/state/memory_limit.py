@@ -89,7 +89,9 @@ _DELETE_KEYS = "put values less often, remove keys with nefia kv delete"
 
 _PUTS = frozenset({PutValue, commands.PutValueInSlot})
 _LONG_TEXTS = frozenset({commands.AckWithLongResult, commands.FailWithLongError})
-_REPORTS = frozenset({commands.AckTask, commands.AckWithLongResult, commands.FailTask})
+_REPORTS = frozenset(
+    {commands.AckTask, commands.AckWithLongResult, commands.FailTask, commands.PostponeTask}
+)
 """What a worker can always store, from feature level 12 on."""
 _ONGOING_WORK = frozenset(
     {
@@ -99,10 +101,12 @@ _ONGOING_WORK = frozenset(
         commands.ClaimTasksV4,
         commands.ClaimOldestTasksV4,
         commands.ClaimInSlot,
+        commands.ClaimInOrder,
         commands.ExtendTask,
         commands.AckTask,
         commands.AckAction,
         commands.FailTask,
+        commands.PostponeTask,
         commands.TouchSession,
     }
 )

@@ -39,6 +39,7 @@ from nefia.state.records import (
     Counters,
     DeadTaskFate,
     DisabledKey,
+    HostOrder,
     KeyValue,
     PeerProfile,
     Period,
@@ -46,6 +47,7 @@ from nefia.state.records import (
     Session,
     SpentKey,
     Task,
+    TaskPlace,
     TunnelAccess,
     TunnelDefaults,
     TunnelPeer,
@@ -191,7 +193,7 @@ def _parts(
                 size_bytes += len(record.schedule)
             case TunnelRecord() if record.stored.restore.takes_saved:
                 of_tunnels.append(record)
-            case KeyValue() | SpentKey() | DeadTaskFate():
+            case KeyValue() | SpentKey() | DeadTaskFate() | HostOrder() | TaskPlace():
                 own.append(record)
             case _:
                 continue
@@ -297,6 +299,8 @@ class PendingRestore:
             elif isinstance(record, DeadTaskFate):
                 self._consistency.check_fate(record)
                 self.queue.set_fate(record)
+            elif isinstance(record, HostOrder | TaskPlace):
+                self.queue.order.load(record)
             else:
                 check_unique(record, self._keys[part.kind])
                 self._others.append(record)

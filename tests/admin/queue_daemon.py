@@ -14,6 +14,7 @@ from nefia.admin.actions.table import COMMANDS
 from nefia.admin.parameters import json_bytes
 from nefia.admin.views import Views
 from nefia.base.errors import NefiaError
+from nefia.base.feature_levels import NEWEST_LEVEL
 from nefia.state.commands import validate
 from nefia.state.records import Task, unless_refused
 from tests.cli.fake_daemon import FakeDaemon
@@ -28,7 +29,8 @@ class QueueDaemon(FakeDaemon):
         super().__init__(state_dir, is_exact=True, **actions)
         self.driver = at_level()
         self.lock = threading.Lock()
-        self._actions = QueueActions(SimpleNamespace(node=None), lambda claim: None)
+        node = SimpleNamespace(replica=SimpleNamespace(feature_level=NEWEST_LEVEL))
+        self._actions = QueueActions(SimpleNamespace(node=node), lambda claim: None)
 
     def _perform(self, request):
         action = COMMANDS[request.action]

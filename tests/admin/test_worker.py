@@ -32,6 +32,11 @@ def sent(daemon, action):
     return [each.params for each in daemon.requests if each.action == action]
 
 
+def test_an_order_needs_a_queue(client):
+    with pytest.raises(nefia.InvalidArgument, match="in_order"):
+        nefia.Worker(client, "", print, in_order=True)
+
+
 async def coroutine(task, lease):
     pass
 

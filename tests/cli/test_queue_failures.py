@@ -56,6 +56,25 @@ def changes(daemon):
     ]
 
 
+def test_a_retry_in_bulk_names_what_is_overtaken_and_keeps_the_places_of_the_rest(tmp_path):
+    tasks = [task(1, "a", "dead"), task(2, "b", "dead"), task(3, "c", exit_code=1)]
+    overtaken_by = {"1": "8", "2": None, "3": "9"}
+
+    def get(request):
+        order = {"waits_for": None, "overtaken_by": overtaken_by[request.params.id]}
+        return {"task": tasks[int(request.params.id) - 1], "order": order}
+
+    listing = {"tasks": tasks, "cursor": None}
+    retried = {"task": TASK | {"id": "2"}}
+    with FakeDaemon(tmp_path, queue_list=listing, queue_get=get, queue_retry=retried) as daemon:
+        bulk = run("queue", "retry", "--failed", "--queue=fleet")
+        run("queue", "retry", "--failed", "1")
+    assert "1, 3" in bulk.stderr
+    assert "`nefia queue retry --failed ID`" in bulk.stderr
+    retries = [each.params for each in daemon.requests if each.action == "queue_retry"]
+    assert [(each.id, each.in_place) for each in retries] == [("2", True), ("1", False)]
+
+
 def test_the_table_tells_a_failed_command_from_a_success(tmp_path):
     with daemon_with(tmp_path, FLEET):
         rows = run("queue", "list").stdout.splitlines()

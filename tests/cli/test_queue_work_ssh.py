@@ -3,14 +3,21 @@
 tests/end_to_end/test_fleet.py uses a real sshd.
 """
 
+import os
 import shutil
+import signal
+import subprocess
+from contextlib import suppress
+from types import SimpleNamespace
 
 import pytest
 
-from nefia.admin.reports import AttemptFailed
-from nefia.api.queue import lease_expiry
+from nefia.admin.reports import AttemptFailed, AttemptPostponed
+from nefia.api.queue import has_not_begun, lease_expiry
+from nefia.cli.tasks.remote import RemoteCommand
 from nefia.cli.tasks.result import OUTCOME_UNKNOWN
 from tests.cli.jobs import AWKWARD, HELD, SHELLS, command, task
+from tests.waiting import until
 
 CONNECT = 'for line; do :; done; exec "$SHELL" -c "$line"'
 
@@ -79,6 +86,107 @@ def test_retry_on_names_exit_codes_of_the_command():
     ("host", "payload"), [("", "true"), ("a$(true)", "true"), ("web-1", [1]), ("web-1", "a\0")]
 )
 def test_a_task_that_is_no_command_runs_nothing(tmp_path, host, payload):
-    with pytest.raises(AttemptFailed, match=r"host|payload"):
+    with pytest.raises(AttemptFailed, match=r"host|payload") as raised:
         ssh(f"touch {tmp_path}/ran").run(task(host=host, payload=payload), HELD)
+    assert has_not_begun(raised.value.error)
     assert not (tmp_path / "ran").exists()
+
+
+def test_a_command_is_not_sent_once_its_lease_is_lost():
+    """As after a freeze of the worker, during which the host's next command may have run."""
+    lease = SimpleNamespace(held=True)
+    remote = RemoteCommand(task(host="web-1", payload="true"), lambda: lease.held, True, ())
+    remote._stream.report = b""
+    assert remote.is_input_due
+    lease.held = False
+    assert not remote.is_input_due
+
+
+class Host:
+    """A host on which the command of task 7 has lost its connection, and goes on."""
+
+    def __init__(self, directory):
+        self.name = f"web-{os.urandom(4).hex()}"
+        self._directory = directory
+        self.cancelled = set()
+        # A worker would kill all that its `ssh` has started, so this command runs without one.
+        payload = f"echo $$ >{directory}/pid; exec sleep 1000"
+        first = task(id="7", host=self.name, payload=payload)
+        remote = RemoteCommand(first, lambda: True, is_in_order=True, cancelled=())
+        self.shell = subprocess.Popen(
+            [os.environ["SHELL"], "-c", remote.arguments[-1]],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.DEVNULL,
+            start_new_session=True,
+        )
+        with self.shell.stdin as stdin:
+            stdin.write(remote.input)
+        self.pid = int(until(self._pid_text, "the command runs"))
+
+    def _pid_text(self):
+        path = self._directory / "pid"
+        return path.exists() and path.read_text()
+
+    def run(self, **fields):
+        worker = ssh(is_cancelled=self.cancelled.__contains__)
+        fields = {"id": "8", "host": self.name, "payload": "echo next"} | fields
+        return worker.run(task(**fields), HELD).whole["output"]
+
+    def kill(self):
+        if self.shell.poll() is None:
+            os.killpg(self.shell.pid, signal.SIGKILL)
+        self.shell.wait()
+
+
+@pytest.fixture
+def host(tmp_path):
+    host = Host(tmp_path)
+    yield host
+    host.kill()
+    host.cancelled.add("7")
+    host.run()  # This removes the mark.
+
+
+def test_a_command_waits_until_the_one_before_it_has_ended(host):
+    for _ in range(2):
+        with pytest.raises(AttemptPostponed, match="`nefia queue remove 7`"):
+            host.run()
+    os.kill(host.pid, signal.SIGTERM)
+    host.shell.wait()
+    assert host.run() == "next\n"
+
+
+def test_a_command_does_not_run_beside_its_own_earlier_attempt(host):
+    with pytest.raises(AttemptPostponed, match="task 7"):
+        host.run(id="7")
+
+
+def test_the_mark_of_a_killed_shell_holds_up_nothing(host):
+    host.kill()
+
+    def runs():
+        with suppress(AttemptPostponed):  # The shell's children die a moment after it.
+            return host.run()
+
+    assert until(runs, "the next command runs") == "next\n"
+
+
+def test_a_cancelled_command_holds_up_nothing(host):
+    host.cancelled.add("7")
+    assert host.run() == "next\n"
+    host.cancelled.clear()
+    assert host.run() == "next\n"
+
+
+def test_a_command_holds_up_no_other_queue_and_no_unordered_worker(host):
+    assert host.run(queue="checks") == "next\n"
+    assert ssh().run(task(host=host.name, payload="true"), HELD).whole["exit_code"] == 0
+
+
+@pytest.mark.parametrize("shell", SHELLS)
+def test_a_daemon_of_a_command_that_has_ended_holds_up_nothing(monkeypatch, shell):
+    monkeypatch.setenv("SHELL", shutil.which(shell))
+    worker = ssh(is_cancelled=lambda _: False)
+    name = f"web-{os.urandom(4).hex()}"
+    for payload in ("setsid sleep 2 &", "true"):
+        assert worker.run(task(host=name, payload=payload), HELD).whole["exit_code"] == 0

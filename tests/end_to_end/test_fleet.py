@@ -10,13 +10,15 @@ import pytest
 from ruamel.yaml import YAML
 
 from nefia.cli.tasks.result import OUTCOME_UNKNOWN
+from tests.lab import faults
 from tests.lab.cluster import new_cluster
 from tests.lab.daemon import PATIENT
 from tests.lab.hosts import TOOLS, Host, needs
 from tests.manual.pages import blocks
-from tests.waiting import until
+from tests.waiting import at_leisure, until
 
 SSHD = "/usr/sbin/sshd"
+MARKS = "/tmp/nefia-0"
 pytestmark = [
     pytest.mark.end_to_end,
     pytest.mark.netns,
@@ -26,6 +28,8 @@ pytestmark = [
 SSH_CONFIG = """
 Host late
     Port 23
+Host down
+    Port 24
 Host *
     HostName 127.0.0.1
     IdentityFile {directory}/key
@@ -39,26 +43,26 @@ DROP = 'set -- $SSH_CONNECTION; ss -Hntp "dport = $2" | grep -oP "pid=\\K\\d+" |
 
 
 class Fleet:
-    def __init__(self, directory, stack):
+    def __init__(self, directory, stack, nodes=1):
         self.directory = directory
         self.host = stack.enter_context(Host())
         self.host.run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", f"{directory}/key")
         self.host.run("mkdir", "/run/sshd")
+        self.host.shell(f"mkdir -p -m 700 {MARKS}", f"mount -t tmpfs -o mode=700 tmpfs {MARKS}")
         self.config = directory / "fleet.conf"
         self.config.write_text(SSH_CONFIG.format(directory=directory))
         self.listen(22)
-        self.daemon = (
-            stack.enter_context(new_cluster(directory, 1, raft=PATIENT)).form().wait_leader()
-        )
+        self.cluster = stack.enter_context(new_cluster(directory, nodes, raft=PATIENT)).form()
+        self.daemon = self.cluster.wait_leader()
         [page] = [each for each in blocks("docs/start/fleet.md") if "services:" in each.text]
         _, *words = YAML(typ="safe").load(page.text)["services"][0]["run"]
         words[2:2] = ["--time-limit=15s", "--retry-after=200ms", "--lease=5s"]
         words[-1] = str(self.config)
-        self._worker_argv = self.daemon.argv(*words)
+        self._words = words
         self.start_worker()
 
-    def start_worker(self):
-        self.host.keep(*self._worker_argv)
+    def start_worker(self, daemon=None):
+        self.host.keep(*(daemon or self.daemon).argv(*self._words))
 
     def listen(self, port):
         key = f"{self.directory}/key"
@@ -67,11 +71,12 @@ class Fleet:
         self.host.keep(SSHD, "-D", "-f", os.devnull, "-h", key, "-p", str(port), *words)
         until(lambda: self.host.run("ss", "-Hlnt", f"sport = {port}"), "sshd listens")
 
-    def push(self, command, host="web-1"):
+    def push(self, command, host="", max_attempts=99):
+        """By default the command gets a host of its own, on which no earlier one holds it up."""
         line = f"cd {self.directory}; echo >>$NAME.begun; {command}"
         line = line.replace("$NAME", name := os.urandom(4).hex())
         pushed = self.daemon.call(
-            "queue_push", queue="fleet", host=host, payload=line, max_attempts=99
+            "queue_push", queue="fleet", host=host or name, payload=line, max_attempts=max_attempts
         )
         return pushed["task"]["id"], self.directory / f"{name}.begun"
 
@@ -133,6 +138,87 @@ def test_an_unreachable_host_is_retried(fleet):
     assert "Connection refused" in fleet.task(task_id)["error"]
     fleet.listen(23)
     assert fleet.result_of_one_run(task_id, begun)["exit_code"] == 0
+
+
+def test_a_retry_is_not_overtaken_and_status_says_that_it_holds_up_its_host(fleet):
+    v0, _ = fleet.push("echo v0 >>installed", host="down", max_attempts=1)
+    until(lambda: fleet.task(v0)["state"] == "dead", "the first command is dead")
+    v1, _ = fleet.push("echo v1 >>installed", host="down", max_attempts=1000)
+    v2 = fleet.push("echo v2 >>installed", host="down")
+    until(lambda: "host_held_up" in json.dumps(fleet.daemon.call("status")), "status says so")
+    assert fleet.daemon.call("queue_get", id=v2[0])["order"]["waits_for"] == v1
+    assert fleet.result_of_one_run(*fleet.push("true"))["exit_code"] == 0
+
+    fleet.listen(24)
+    fleet.result_of_one_run(*v2)
+    for which in ("--failed", "--state=dead"):
+        skipped = fleet.daemon.cli("queue", "retry", which, "--queue=fleet", "--host=down")
+        assert skipped.returncode == 0, skipped
+        assert f": {v0}." in skipped.stderr
+    assert (fleet.directory / "installed").read_text() == "v1\nv2\n"
+
+    fleet.daemon.ok("queue", "retry", v0)
+    until(lambda: fleet.task(v0)["state"] == "done", "the retry by id has run")
+    assert (fleet.directory / "installed").read_text() == "v1\nv2\nv0\n"
+
+
+def test_a_command_that_outlives_its_connection_holds_up_its_host(fleet):
+    wait = "until [ -e go ]; do sleep 0.1; done"
+    v1 = fleet.push(f"{DROP}; {wait}; echo v1 >>lost", host="cut")
+    v2 = fleet.push("echo v2 >>lost", host="cut", max_attempts=1)
+    assert fleet.result_of_one_run(*v1)["output"].endswith(OUTCOME_UNKNOWN)
+    until(lambda: f"nefia queue remove {v1[0]}" in fleet.task(v2[0])["error"], "the next waits")
+    (fleet.directory / "go").touch()
+    assert fleet.result_of_one_run(*v2)["exit_code"] == 0
+    assert (fleet.directory / "lost").read_text() == "v1\nv2\n"
+
+
+def test_a_host_goes_on_beside_a_command_that_is_cancelled_or_removed(fleet):
+    hanging, begun = fleet.push("sleep 1000", host="stuck")
+    lost = fleet.push(f"{DROP}; sleep 1000", host="stuck")
+    last = fleet.push("true", host="stuck")
+    until(begun.exists, "the first command runs")
+    fleet.daemon.ok("queue", "cancel", hanging)
+    fleet.result_of_one_run(*lost)
+    until(lambda: fleet.task(last[0])["error"], "the last command waits")
+    fleet.daemon.ok("queue", "remove", lost[0])
+    assert fleet.result_of_one_run(*last)["exit_code"] == 0
+
+
+def test_commands_keep_their_order_while_leaders_and_workers_are_killed(tmp_path):
+    """The commands of steps 1 and 4 still run when their outcome is stored as unknown."""
+    hosts = ("a", "b", "c")
+    steps = range(6)
+    long_steps = (1, 4)
+
+    def command(host, step):
+        work = f"until [ -e go-{step} ]; do sleep 0.1; done" if step in long_steps else "true"
+        return f"echo begin {step} >>{host}.log; {work}; echo end {step} >>{host}.log"
+
+    with ExitStack() as stack:
+        fleet = Fleet(tmp_path, stack, nodes=3)
+        fleet.start_worker(next(it for it in fleet.cluster.running if it is not fleet.daemon))
+        pushed = {(it, step): fleet.push(command(it, step), it) for step in steps for it in hosts}
+
+        def task(host, step):
+            return fleet.task(pushed[host, step][0])
+
+        for step in long_steps:
+            for host in hosts:
+                at_leisure(pushed[host, step][1].exists, "the long command runs")
+            worker = int(task("a", step)["worker"].rpartition(":")[2])
+            with faults.kill(fleet.cluster.wait_leader()):
+                os.kill(worker, signal.SIGKILL)
+                fleet.daemon = fleet.cluster.wait_leader()
+                fleet.start_worker()
+                at_leisure(lambda: task("a", step + 1)["error"], "the next waits")  # noqa: B023
+                assert task("a", step)["result"]["output"].endswith(OUTCOME_UNKNOWN)
+            (tmp_path / f"go-{step}").touch()
+
+        expected = [f"{what} {step}" for step in steps for what in ("begin", "end")]
+        at_leisure(lambda: all(task(it, 5)["state"] == "done" for it in hosts), "all have run")
+        for host in hosts:
+            assert (tmp_path / f"{host}.log").read_text().splitlines() == expected
 
 
 def test_pgrep_in_a_session_finds_only_real_programs(fleet):

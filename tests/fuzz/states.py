@@ -164,8 +164,8 @@ class Choices:
         if name in ("steps", "changes", "reports"):
             kinds = get_args(get_args(kind)[0])
             return tuple([self.part(self.of(kinds)) for _ in range(self.of((2, 1, 3, 0)))])
-        if kind in (TunnelPeer | None, commands.ClaimInSlot | None):
-            return self.part(get_args(kind)[0]) if self.happens() else None
+        if kind in (TunnelPeer | None, commands.ClaimInSlot | commands.ClaimInOrder | None):
+            return self.part(self.of(get_args(kind)[:-1])) if self.happens() else None
         if name in NESTED:
             return self.part(self.of(NESTED[name]))
         if name in ONLY:

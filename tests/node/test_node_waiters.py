@@ -30,9 +30,9 @@ async def test_a_change_checks_only_the_claims_that_it_may_concern(
     looks: list[tuple[str, str]] = []
     genuine = machine.ready
 
-    def ready(queue: str, host: str) -> int:
+    def ready(queue: str, host: str, in_order: bool) -> int:
         looks.append((queue, host))
-        return genuine(queue, host)
+        return genuine(queue, host, in_order)
 
     monkeypatch.setattr(machine, "ready", ready)
     claims = [

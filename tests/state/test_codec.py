@@ -209,6 +209,10 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
         (c.AddTunnelPeerV4("wg0", "laptop", "k=", group="staff"),),
         (c.RecordEvent("tunnel", "n1", 2, "changed", "", 7),),
     ),
+    c.ClaimInOrder("w", "q", "h", 1000, 1, delivery="d", slot="5e", counter=2),
+    c.PostponeTask("2", 5, "busy", 7),
+    c.RetryTask("1", in_place=True),
+    c.SweepTasks("dead", in_place=True),
 )
 
 CHANGE_EXAMPLES = tuple(Change(1_234_567, "r-1", command) for command in COMMAND_EXAMPLES)

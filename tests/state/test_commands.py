@@ -42,6 +42,8 @@ GOOD: list[Command] = [
     commands.DeleteValueInSlot("a/b", 7, 3, "5e", 2),
     commands.PushInSlot((commands.NewTask(b"1"),), "5e", 1),
     commands.ClaimInSlot("w", "", "", 1000, 8, delivery="d", slot="5e", counter=1),
+    commands.ClaimInOrder("w", "q", "", 1000, 8, delivery="d", slot="5e", counter=1),
+    commands.PostponeTask("1", 1, "busy", 1000),
     commands.Exchange("q", (commands.AckTask("1", 1, b"1"), commands.ReturnTask("2", 2)), None),
     commands.RecordEvent("elected", "node-1", 1, "by 2 of 3", "", 0),
     commands.BeginRestore("restore", 0, 0, 0, 0, 0),

@@ -135,6 +135,9 @@ def test_kinds_name_the_classes_of_records() -> None:
     driver.do(commands.RecordSightings((PeerSighting("wg0", "A" * 43 + "=", "192.0.2.7:1", 1),)))
     driver.do(commands.PushPeriod((NewTask(b"1", key="k"),), "k", 1))
     driver.do(commands.PutValueInSlot("cursor", "1", slot="5e", counter=1), "in a slot")
+    driver.push(queue="fleet", host="web-1", delay_ms=1)
+    driver.wait(1)
+    driver.do(commands.ClaimInOrder("w", "fleet", "", 1000, 1, delivery="d", slot="6f", counter=1))
     for record in RECORDS:
         if isinstance(record, TunnelRecord) and record.stored.level >= 5:
             driver.machine.tunnels.of(type(record)).store(record)
@@ -317,6 +320,8 @@ STRANGE: list[Command] = [
     commands.DeleteValueInSlot(NO_TEXT, slot=NO_TEXT, counter=-HUGE),
     commands.PushInSlot((NewTask(b"1", key=NO_TEXT),), NO_TEXT, HUGE),
     commands.ClaimInSlot("", NO_TEXT, NO_TEXT, 0, -1, slot=NO_TEXT, counter=HUGE),
+    commands.ClaimInOrder("", NO_TEXT, NO_TEXT, 0, -1, slot=NO_TEXT, counter=HUGE),
+    commands.PostponeTask(NO_TEXT, HUGE, NO_TEXT, -HUGE),
     commands.Exchange(NO_TEXT, (commands.ReturnTask(NO_TEXT, HUGE),), None),
     commands.MovePerson(GRANT.holder, GRANT.holder, NO_TEXT),
     commands.ChangePerson(GRANT.holder, NO_TEXT, NO_TEXT, HUGE, HUGE),

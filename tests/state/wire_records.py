@@ -23,6 +23,7 @@ from nefia.state.records import (
     Expectation,
     Grant,
     GrantKind,
+    HostOrder,
     Identity,
     Inclusion,
     IssuedFile,
@@ -36,6 +37,7 @@ from nefia.state.records import (
     NamedAddresses,
     NamedNetworks,
     Outcome,
+    OvertakenOutcome,
     Passkey,
     PeerProfile,
     PeerSighting,
@@ -55,6 +57,7 @@ from nefia.state.records import (
     Statement,
     SweepOutcome,
     Task,
+    TaskPlace,
     TaskRetention,
     TasksOutcome,
     TaskState,
@@ -146,6 +149,7 @@ OUTCOMES: tuple[Outcome, ...] = (
     KvRefusal("not_found", 'There is no key "a/b".'),
     AnswerOutcome(b"{}"),
     LeasesOutcome(((7, 41), (9, 42))),
+    OvertakenOutcome(3, 1, None, (7, 9)),
 )
 
 PASSKEY = Passkey("1f", Identity.local("ada"), "vpn.example.com", b"key", 7, 1, 2)
@@ -196,4 +200,6 @@ RECORDS: tuple[Record, ...] = (
     DeadTaskFate(4, is_made_good=True),
     DeadTaskKeeping(dropped=3),
     MAPPING,
+    HostOrder("default", "web-1", 70_000, 3),
+    TaskPlace(4, 60_000),
 )

@@ -28,11 +28,13 @@ from nefia.api import queue as api
 from nefia.api.action import Done
 from nefia.base.errors import NoLeader, NotLeader, OutcomeUnknown, Overloaded
 from nefia.base.fairness import YieldBudget
+from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.state import footprint
 from nefia.state.commands import (
     AckTask,
     AckWithLongResult,
     CancelTask,
+    ClaimInOrder,
     ClaimInSlot,
     ClaimOldestTasks,
     ClaimOldestTasksV4,
@@ -44,6 +46,7 @@ from nefia.state.commands import (
     FailTask,
     FailWithLongError,
     NewTask,
+    PostponeTask,
     PushInSlot,
     PushPeriod,
     PushTasks,
@@ -58,7 +61,15 @@ from nefia.state.commands import (
 )
 from nefia.state.limits import SHORT_TEXT_BYTES
 from nefia.state.machine import Machine
-from nefia.state.records import ExchangeOutcome, SweepOutcome, TasksOutcome, TaskState
+from nefia.state.queue.order import HostOrders
+from nefia.state.records import (
+    ExchangeOutcome,
+    OvertakenOutcome,
+    SweepOutcome,
+    Task,
+    TasksOutcome,
+    TaskState,
+)
 
 CLAIM_SECONDS = 15.0
 """How long a forwarded claim may take in addition to its wait."""
@@ -122,12 +133,14 @@ def _fail(fail: api.QueueFail | api.Report) -> FailTask:
     return kind(fail.id, fail.token, fail.error, pause_ms)
 
 
-def _report(report: api.Report) -> Report:
+def _report(report: api.Report, can_postpone: bool) -> Report:
     match report.outcome:
         case "done":
             return _ack(report)
         case "failed":
             return _fail(report)
+        case "returned" if report.retry_after and can_postpone:
+            return PostponeTask(report.id, report.token, report.error, report.retry_after.ms)
         case "returned":
             return ReturnTask(report.id, report.token)
 
@@ -141,7 +154,18 @@ def _released(views: Views, _: object, outcome: TasksOutcome) -> api.Released:
 
 
 def _swept(_: Views, __: object, outcome: SweepOutcome) -> api.Swept:
-    return api.Swept(outcome.matched, outcome.affected, outcome.cursor)
+    swept = api.Swept(outcome.matched, outcome.affected, outcome.cursor)
+    if isinstance(outcome, OvertakenOutcome):
+        swept.overtaken = [str(number) for number in outcome.overtaken]
+    return swept
+
+
+def _place_in_order(orders: HostOrders, task: Task) -> api.PlaceInOrder:
+    ahead = orders.waits_for(task)
+    later = orders.overtaken_by(task)
+    return api.PlaceInOrder(
+        waits_for=str(ahead) if ahead else None, overtaken_by=str(later) if later else None
+    )
 
 
 class QueueActions:
@@ -182,9 +206,11 @@ class QueueActions:
 
     def _exchange_command(self, request: AdminRequest, wait: bool = False) -> Exchange:
         params: api.QueueExchange = request.params
+        keeps_order = self._keeps_order
         claim = None
         if params.limit:
-            claim = ClaimInSlot(
+            kind = ClaimInOrder if params.in_order and keeps_order else ClaimInSlot
+            claim = kind(
                 **self._wanted(params),
                 limit=params.limit,
                 wait=wait,
@@ -194,7 +220,12 @@ class QueueActions:
                 slot=params.slot,
                 counter=params.slot_counter,
             )
-        return Exchange(params.queue, tuple(map(_report, params.reports)), claim)
+        reports = tuple([_report(each, can_postpone=keeps_order) for each in params.reports])
+        return Exchange(params.queue, reports, claim)
+
+    @property
+    def _keeps_order(self) -> bool:
+        return self._node.replica.feature_level >= TRIALS_LEVEL
 
     def _wanted(self, claim: api.Claim[Any]) -> dict[str, Any]:
         """Return the fields that all commands of claims take from their request."""
@@ -271,7 +302,8 @@ class QueueActions:
             if outcome.tasks or not remaining:
                 return view(self._context.views(), request, outcome)
             claim: Any = command.claim if isinstance(command, Exchange) else command
-            await self._node.waiters.wait(claim.queue, claim.hosts, remaining)
+            in_order = isinstance(claim, ClaimInOrder)
+            await self._node.waiters.wait(claim.queue, claim.hosts, remaining, in_order)
 
     @contextmanager
     def _requeued_if_cancelled(self, claim: AdminRequest) -> Iterator[None]:
@@ -307,11 +339,12 @@ class QueueActions:
 
     @proposes(api.QueueRetry, _changed_task)
     def retry(self, request: api.QueueRetry) -> Command:
-        return RetryTask(request.id)
+        return RetryTask(request.id, request.in_place)
 
     def _sweep(self, request: api.Sweep) -> Command:
+        in_place = isinstance(request, api.QueueRetryAll) and self._keeps_order
         return SweepTasks(
-            request.state, request.queue, request.host, request.cursor, request.dry_run
+            request.state, request.queue, request.host, request.cursor, request.dry_run, in_place
         )
 
     cancel_all = proposes(api.QueueCancelAll, _swept)(_sweep)
@@ -330,7 +363,11 @@ class QueueActions:
     @performs(api.QueueGet)
     async def get(self, request: api.QueueGet) -> api.OneTask:
         machine = await self._context.machine(request)
-        return api.OneTask(self._context.views().task(machine.get_task(request.id)))
+        task = machine.get_task(request.id)
+        answer = api.OneTask(self._context.views().task(task))
+        if machine.host_orders.is_ordered(task):
+            answer.order = _place_in_order(machine.host_orders, task)
+        return answer
 
     @performs(api.QueueList)
     async def page(self, request: api.QueueList) -> api.TaskPage:

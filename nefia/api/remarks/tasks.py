@@ -146,6 +146,37 @@ class JobNotRun(Notice, tag="job_not_run"):
         return self.other_hosts > former.other_hosts
 
 
+class HostHeldUp(Notice, tag="host_held_up"):
+    """A command of `nefia queue work --ssh` waits for a retry, and so do the later commands for its
+    host, since they run in order. Other hosts go on."""
+
+    headline = "a retry holds up a host in the queue {queue}"
+    advice = "nefia queue show {task} prints why it has failed"
+    remedy = (
+        "Read the error with `nefia queue show ID`, and repair the cause. If the command is no "
+        "longer needed, run `nefia queue cancel ID`, and the later ones run."
+    )
+    scope = "cluster"
+    is_replicated = True
+    subject_fields = ("queue",)
+    queue: Public[str]
+    task: int
+    """The id of the oldest such task."""
+    host: Public[str]
+    """Its host."""
+    waiting: int
+    """How many tasks are due behind it."""
+    other_hosts: int
+    """How many other hosts are held up in this queue."""
+
+    def fact(self) -> str:
+        task = _named(self.task, self.host, self.queue)
+        later = "1 later task" if self.waiting == 1 else f"{self.waiting} later tasks"
+        hosts = "1 other host" if self.other_hosts == 1 else f"{self.other_hosts} other hosts"
+        others = f", and retries hold up {hosts}" if self.other_hosts else ""
+        return f"{task} waits for a retry and holds up {later}{others}"
+
+
 def _named(task: int, host: str, queue: str) -> str:
     for_host = f" for {host}" if host else ""
     return f"task {task}{for_host} in the queue {shlex.quote(queue)}"

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import math
 import time
-from collections.abc import Iterator
+from collections.abc import Container, Iterator, Sequence
 
 from msgspec.structs import replace
 
@@ -63,7 +63,8 @@ def retry_one(setup: Setup, task_id: str) -> None:
     task = setup.call(api.QueueGet(task_id)).task
     if not has_failed(task):
         raise Conflict(f"task {task.id} is {task.state}, and has not failed")
-    _run_again(setup, [task])
+    ids = _run_again(setup, [task], in_place=())
+    show(_counts([task], ids, overtaken=[]), f"Failed tasks: {len(ids)} retried.")
 
 
 def retry_all(setup: Setup, request: api.QueueList, payload: Json | None, dry_run: bool) -> None:
@@ -78,12 +79,38 @@ def retry_all(setup: Setup, request: api.QueueList, payload: Json | None, dry_ru
             " Check what they have done, and then use `nefia queue retry --failed ID`."
         )
     tasks = [task for task in tasks if not may_have_succeeded(task)]
+    orders = {task.id: _order_of(setup, task) for task in tasks}
+    overtaken = [task_id for task_id, order in orders.items() if order and order.overtaken_by]
+    note_overtaken(overtaken, "nefia queue retry --failed ID")
+    tasks = [task for task in tasks if task.id not in overtaken]
     if dry_run:
         names = [task.host or task.id for task in tasks]
         summary = f"{len(tasks)} would run again" + (f": {listed(names)}" if names else "")
-        show({"matched": len(tasks), "affected": 0, "ids": []}, f"Failed tasks: {summary}.")
+        show(_counts(tasks, [], overtaken), f"Failed tasks: {summary}.")
     else:
-        _run_again(setup, tasks)
+        ids = _run_again(setup, tasks, in_place={each for each in orders if orders[each]})
+        show(_counts(tasks, ids, overtaken), f"Failed tasks: {len(ids)} retried.")
+
+
+def _order_of(setup: Setup, task: api.Task) -> api.PlaceInOrder | None:
+    """Return where the task stands, if the tasks of its host run in order."""
+    if not task.host:
+        return None
+    return setup.call(api.QueueGet(task.id)).order or None
+
+
+def note_overtaken(ids: Sequence[str], retry_command: str) -> None:
+    """Name each task that a retry in bulk skips, and the command that runs it all the same."""
+    if ids:
+        note(
+            "These tasks are skipped, since they would undo a later command on their host: "
+            f"{', '.join(ids)}. To run one after that command all the same, use `{retry_command}`."
+        )
+
+
+def _counts(tasks: list[api.Task], ids: list[str], overtaken: list[str]) -> dict[str, object]:
+    counts = {"matched": len(tasks) + len(overtaken), "affected": len(ids), "ids": ids}
+    return counts | {"overtaken": overtaken} if overtaken else counts
 
 
 def _require_one_payload(tasks: list[api.Task]) -> None:
@@ -100,30 +127,34 @@ def _require_one_payload(tasks: list[api.Task]) -> None:
         )
 
 
-def _run_again(setup: Setup, tasks: list[api.Task]) -> None:
-    """Requeue the tasks, one request each. If that fails midway, the command can be repeated."""
+def _run_again(setup: Setup, tasks: list[api.Task], in_place: Container[str]) -> list[str]:
+    """Requeue the tasks, one request each, and return the ids under which they run.
+
+    `in_place` has the ids of those that keep their place. If a request fails, the command can be
+    repeated.
+    """
     ids = []
     for task in tasks:
         host = f" for {task.host}" if task.host else ""
-        again, is_new = _requeue(setup, task)
+        again, is_new = _requeue(setup, task, task.id in in_place)
         copy = "" if again.id == task.id else f" as task {again.id}"
         if is_new:
             ids.append(again.id)
             note(f"Task {task.id}{host} runs again{copy}.")
         else:
             note(f"Task {task.id}{host} was retried already{copy}, which is {again.state}.")
-    counts = {"matched": len(tasks), "affected": len(ids), "ids": ids}
-    show(counts, f"Failed tasks: {len(ids)} retried.")
+    return ids
 
 
-def _requeue(setup: Setup, task: api.Task) -> tuple[api.Task, bool]:
+def _requeue(setup: Setup, task: api.Task, in_place: bool) -> tuple[api.Task, bool]:
     """Return the task that does the work again, and whether it does so because of this call."""
     request_id = f"{setup.request_id}/{task.id}" if setup.request_id else ""
     if task.state != "done":
-        return through_failover(setup, api.QueueRetry(task.id), request_id).result.task, True
+        retry = api.QueueRetry(task.id, in_place)
+        return through_failover(setup, retry, request_id).result.task, True
     pushed = through_failover(setup, _copy_of(task), request_id).result
     if pushed.task.state in ("dead", "cancelled"):
-        return _requeue(setup, pushed.task)
+        return _requeue(setup, pushed.task, in_place)
     return pushed.task, pushed.changed
 
 

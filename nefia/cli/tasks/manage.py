@@ -216,18 +216,25 @@ def _change_all(setup: Setup, many: Callable[..., api.Sweep], done: str, **which
     if "" in which.values():  # The cause is often an unset shell variable.
         raise click.UsageError("--queue and --host must not be empty; for all, leave them out.")
     sweep = many(**given(which))
-    matched, affected = _change_in_batches(setup, sweep, done)
-    summary = f"{matched} would be {done}" if sweep.dry_run else f"{affected} {done}"
-    if affected < matched and not sweep.dry_run:
-        summary += f", and {matched - affected} skipped, since other tasks have their keys now"
-    show(
-        {"matched": matched, "affected": affected}, f"{sweep.state.capitalize()} tasks: {summary}."
-    )
+    matched, affected, overtaken = _change_in_batches(setup, sweep, done)
+    counts: dict[str, object] = {"matched": matched, "affected": affected}
+    if overtaken:
+        counts["overtaken"] = overtaken
+        failures.note_overtaken(overtaken, "nefia queue retry ID")
+    tried = matched - len(overtaken)
+    summary = f"{tried} would be {done}" if sweep.dry_run else f"{affected} {done}"
+    if affected < tried and not sweep.dry_run:
+        summary += f", and {tried - affected} skipped, since other tasks have their keys now"
+    show(counts, f"{sweep.state.capitalize()} tasks: {summary}.")
 
 
-def _change_in_batches(setup: Setup, sweep: api.Sweep, done: str) -> tuple[int, int]:
-    """Sweep in batches, each a separate write. Return the numbers matched and affected."""
+def _change_in_batches(setup: Setup, sweep: api.Sweep, done: str) -> tuple[int, int, list[str]]:
+    """Sweep in batches, each a separate write.
+
+    Return the numbers matched and affected, and the ids of the overtaken tasks.
+    """
     matched = affected = 0
+    overtaken: list[str] = []
     while True:
         try:
             step = setup.call(sweep, request_id=f"{setup.request_id}/{sweep.cursor}")
@@ -242,8 +249,9 @@ def _change_in_batches(setup: Setup, sweep: api.Sweep, done: str) -> tuple[int, 
             raise
         matched += step.matched
         affected += step.affected
+        overtaken += step.overtaken or ()
         if step.cursor is None:
-            return matched, affected
+            return matched, affected, overtaken
         sweep.cursor = step.cursor
 
 

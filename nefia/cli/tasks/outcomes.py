@@ -92,6 +92,8 @@ class _Follower:
         """For each task, the last attempt whose failure was shown."""
         self._gone: list[str] = []
         self._is_cut_off = False
+        self._waiting_hosts: set[str] = set()
+        """The hosts for which it has said that a task waits for an earlier one."""
         self._unclaimed = UnclaimedTasks(setup)
 
     def finished(self) -> Iterator[Answer[OneTask]]:
@@ -138,6 +140,11 @@ class _Follower:
             if task.finished_at is not None:
                 del self._unfinished[task_id]
                 yield answer
+            elif (order := answer.result.order) and order.waits_for:
+                if order.waits_for not in self._unfinished:
+                    self._show_waiting(task, f"task {order.waits_for} comes first on that host.")
+            elif task.error and not task.attempt:
+                self._show_waiting(task, task.error)
             elif task.error:
                 self._show_failed_attempt(task)
             elif task.state == "pending":
@@ -152,6 +159,11 @@ class _Follower:
                 "task_retention in nefia.yaml keeps every finished task that long",
                 is_gone=True,
             )
+
+    def _show_waiting(self, task: Task, why: str) -> None:
+        if task.host not in self._waiting_hosts:
+            self._waiting_hosts.add(task.host)
+            note(f"{_name(task)} waits: {why}")
 
     def _show_failed_attempt(self, task: Task) -> None:
         """Say why the wait goes on, since the next attempt can be minutes away."""

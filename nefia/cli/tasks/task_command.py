@@ -15,18 +15,19 @@ import os
 import sys
 import threading
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future, wait
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
+from datetime import datetime
 from weakref import WeakValueDictionary
 
 import msgspec
 from msgspec.structs import replace
 
 from nefia.admin.held_tasks import CERTAIN_SHARE, Lease
-from nefia.admin.reports import AttemptFailed, ShortenableResult
-from nefia.api.queue import Task, is_lease_expiry
+from nefia.admin.reports import AttemptFailed, AttemptPostponed, ShortenableResult
+from nefia.api.queue import NOT_BEGUN, Task, is_lease_expiry
 from nefia.base.command_runner import CommandRunner
 from nefia.base.errors import InvalidArgument
 from nefia.base.mask import PATH_VARIABLES, SECRET_NAME, Mask, passwords_in
@@ -52,6 +53,12 @@ HANG_UP_SECONDS = 0.5
 """How long ssh may go on after its command's end. A daemon on the host can keep it for ever."""
 KILL_SECONDS = 5.0
 """A process that outlives SIGKILL by this long is reported."""
+BUSY_HOST_SECONDS = (1.0, 60.0)
+"""The shortest and the longest pause before a host that still runs a command is asked again."""
+BUSY_HOST_SHARE = 0.1
+"""Within those limits, the pause is this part of the task's age."""
+MAX_CANCELLED = 8
+"""The most cancelled commands, still running on its host, that one attempt passes."""
 MAX_NAMED = 5
 """The most processes or variables of one kind that a result names."""
 
@@ -113,6 +120,14 @@ class _Interruption:
     retry_after: float | None
 
 
+class _HostIsBusy(Exception):
+    """The host has not taken the command, because that of an earlier task still runs there."""
+
+    def __init__(self, task_id: str) -> None:
+        super().__init__(task_id)
+        self.task_id = task_id
+
+
 @dataclass(frozen=True, kw_only=True)
 class TaskCommand:
     """The command and its settings, which are options of `nefia queue work`. Threads share it."""
@@ -121,6 +136,9 @@ class TaskCommand:
     secrets: Secrets
     is_raw: bool
     is_ssh: bool = False
+    is_cancelled: Callable[[str], bool] | None = None
+    """Tells by a task's id whether the host need not wait for its command any more. None if the
+    commands of a host may overlap."""
     time_limit: float | None
     lease_seconds: float
     retry_on: frozenset[int] | None
@@ -153,13 +171,32 @@ class TaskCommand:
                 return self._finish_unknown(task, "the last attempt was not reported", lost)
             if interruption := self._interruption(lease, math.inf):
                 raise self._not_run(task, interruption.reason, interruption.retry_after)
-            return self._attempt(task, lease)
+            if self.is_ssh:
+                return self._attempt_on_host(task, lease)
+            return self._attempt(task, lease, remote=None)
 
-    def _attempt(self, task: Task, lease: Lease) -> object:
-        try:
-            remote = RemoteCommand(task) if self.is_ssh else None
-        except InvalidArgument as error:
-            raise self._not_run(task, error.message, self.retry_after) from None
+    def _attempt_on_host(self, task: Task, lease: Lease) -> object:
+        """Run the task over ssh, or postpone it if its host still runs an earlier command."""
+        cancelled: list[str] = []
+        while True:
+            try:
+                remote = RemoteCommand(
+                    task,
+                    may_begin=lambda: lease.held,
+                    is_in_order=self.is_cancelled is not None,
+                    cancelled=cancelled,
+                )
+            except InvalidArgument as error:
+                raise self._not_run(task, error.message, self.retry_after) from None
+            try:
+                return self._attempt(task, lease, remote)
+            except _HostIsBusy as busy:
+                may_pass = self.is_cancelled is not None and self.is_cancelled(busy.task_id)
+                if not may_pass or len(cancelled) >= MAX_CANCELLED:
+                    raise self._postpone(task, busy.task_id) from None
+                cancelled.append(busy.task_id)
+
+    def _attempt(self, task: Task, lease: Lease, remote: RemoteCommand | None) -> object:
         runner = CommandRunner(
             (*self.argv, *remote.arguments) if remote else self.argv,
             _environment(task),
@@ -180,6 +217,8 @@ class TaskCommand:
             result = self._result(runner, EXIT_NOT_RUN)
             if remote is not None and remote.may_have_begun:
                 return self._finish_unknown(task, reason, result)
+            if remote is not None:
+                reason += NOT_BEGUN
             raise self._fail(task, reason, result, self.retry_after) from None
         if interruption is None and runner.was_signalled:
             interruption = _Interruption("stopped by a signal to all processes of the worker", 0, 0)
@@ -297,13 +336,15 @@ class TaskCommand:
     ) -> object:
         """Fail the attempt only if the command has certainly not begun, or `--retry-on` says so."""
         result = replace(result, killed=(), remaining=())  # They are ssh's own, such as a proxy.
+        if remote.busy_with is not None:
+            raise _HostIsBusy(remote.busy_with)
         if remote.exit_code is not None:
             return self._finish(task, replace(result, exit_code=remote.exit_code))
         reason = interruption.reason if interruption else f"ssh: {_describe(result.exit_code)}"
         if remote.may_have_begun:
             return self._finish_unknown(task, reason, result)
         retry_after = interruption.retry_after if interruption else self.retry_after
-        raise self._fail(task, f"{reason}; the command has not begun", result, retry_after)
+        raise self._fail(task, reason + NOT_BEGUN, result, retry_after)
 
     def _finish_unknown(self, task: Task, reason: str, result: CommandResult) -> object:
         self._print(task, f"{reason}; the outcome is unknown", None, result)
@@ -316,7 +357,19 @@ class TaskCommand:
         return _failure(reason, result, retry_after)
 
     def _not_run(self, task: Task, reason: str, retry_after: float | None) -> AttemptFailed:
+        if self.is_ssh:
+            reason += NOT_BEGUN
         return self._fail(task, reason, CommandResult(EXIT_NOT_RUN, "", 0), retry_after)
+
+    def _postpone(self, task: Task, earlier: str) -> AttemptPostponed:
+        reason = f"the command of task {earlier} still runs on the host; wait, or end it there"
+        if earlier != task.id:
+            reason += f", or run `nefia queue remove {earlier}` to go on beside it"
+        self._print(task, f"postponed, since {reason}", None, CommandResult(EXIT_NOT_RUN, "", 0))
+        age = datetime.fromisoformat(task.updated_at) - datetime.fromisoformat(task.created_at)
+        shortest, longest = BUSY_HOST_SECONDS
+        pause = min(max(BUSY_HOST_SHARE * age.total_seconds(), shortest), longest)
+        return AttemptPostponed(reason, pause)
 
     def _print(self, task: Task, outcome: str, code: int | None, result: CommandResult) -> None:
         """Log how a command has ended. A closed stdout must not cost the task its result."""

@@ -5,16 +5,20 @@ from __future__ import annotations
 import os
 import shutil
 import socket
-from typing import Any
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from nefia.base.errors import InvalidArgument
+from nefia.base.errors import InvalidArgument, NefiaError, NotFound
 from nefia.cli.completion import queue_names
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import duration, streaming
 from nefia.cli.output import note
 from nefia.guard import STOP_TIMEOUT
+
+if TYPE_CHECKING:
+    from nefia.admin.typed_client import Client
 
 MAX_CONCURRENCY = 64
 """Each worker keeps a connection to the daemon, which limits their number."""
@@ -31,6 +35,16 @@ def _exit_codes(
         return frozenset(valid[word.strip()] for word in text.split(","))
     except KeyError:
         raise click.BadParameter("write exit codes from 1 to 255, such as 75,255") from None
+
+
+def _is_cancelled(client: Client, task_id: str) -> bool:
+    """A task that was removed counts as cancelled. One that cannot be read now does not."""
+    try:
+        return client.task(task_id).state == "cancelled"
+    except NotFound:
+        return True
+    except NefiaError:
+        return False
 
 
 @click.command(cls=NefiaCommand)
@@ -63,7 +77,12 @@ def _exit_codes(
     "is_ssh",
     is_flag=True,
     help="COMMAND is ssh with its options. Run each payload with it on the task's host, and retry "
-    "only if the payload has not begun.",
+    "only if the payload has not begun. A host's payloads run one at a time, in order.",
+)
+@click.option(
+    "--unordered",
+    is_flag=True,
+    help="With --ssh: run a host's payloads at once, and in any order.",
 )
 @click.option(
     "--retry-on",
@@ -120,6 +139,8 @@ def work(setup: Setup, /, command: tuple[str, ...], **options: Any) -> None:
 
     if not options["queue"]:  # The cause is often an unset shell variable.
         raise click.UsageError("--queue must not be empty.")
+    if options["unordered"] and not options["is_ssh"]:
+        raise click.UsageError("--unordered needs --ssh. Other tasks keep no order anyway.")
     if shutil.which(command[0]) is None:
         raise InvalidArgument(
             f'"{command[0]}" is not a program that this user can run',
@@ -129,10 +150,13 @@ def work(setup: Setup, /, command: tuple[str, ...], **options: Any) -> None:
     retry_on = options["retry_on"]
     if options["is_ssh"] and retry_on is None:
         retry_on = frozenset()
+    client = Client(setup.socket_path())
+    in_order = options["is_ssh"] and not options["unordered"]
     task_command = TaskCommand(
         argv=command,
         secrets=secrets,
         is_ssh=options["is_ssh"],
+        is_cancelled=partial(_is_cancelled, client) if in_order else None,
         is_raw=options["raw"],
         time_limit=options["time_limit"] or None,
         lease_seconds=options["lease"],
@@ -141,7 +165,6 @@ def work(setup: Setup, /, command: tuple[str, ...], **options: Any) -> None:
     )
     if secrets.names:
         note(f"In the commands' output, *** replaces the values of {', '.join(secrets.names)}.")
-    client = Client(setup.socket_path())
     workers = [
         Worker(
             client,
@@ -153,6 +176,7 @@ def work(setup: Setup, /, command: tuple[str, ...], **options: Any) -> None:
             lease=options["lease"],
             # After a crash, nobody could tell that such a task has not begun on its host.
             claim_ahead=not options["is_ssh"],
+            in_order=in_order,
         )
         for _ in range(options["concurrency"])
     ]

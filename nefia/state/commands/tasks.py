@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TypeAlias
+from typing import Annotated, TypeAlias
 
 from msgspec.structs import astuple
 
@@ -12,6 +12,7 @@ from nefia.api.queue import OWN_QUEUE_PREFIX as OWN_QUEUE_PREFIX
 from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.state import limits
 from nefia.state.commands.command import Command, CommandPart
+from nefia.state.levels import Since
 from nefia.state.records import TaskState
 from nefia.state.validation import (
     at_most,
@@ -262,6 +263,16 @@ class ClaimInSlot(ClaimTasksV4, frozen=True, tag=54):
         slot(self.slot, self.counter)
 
 
+class ClaimInOrder(ClaimInSlot, frozen=True, tag=112):
+    """A claim that takes a host's tasks one at a time and in order (`state.queue.order`)."""
+
+    level = 12
+
+    def check(self) -> None:
+        super().check()
+        not_empty("queue", self.queue)
+
+
 class ExtendTask(Command, frozen=True, tag=7):
     action = "queue_extend"
     ends_later = True
@@ -331,6 +342,13 @@ class FailWithLongError(FailTask, frozen=True, tag=242):
     level = 7
 
 
+class PostponeTask(FailTask, frozen=True, tag=113):
+    """Like `FailTask`, for a task that could not begin yet. The attempt does not count."""
+
+    action = "queue_postpone"
+    level = 12
+
+
 class ReturnTask(CommandPart, frozen=True, tag=55):
     """Requeues a leased task that its worker has not begun. The attempt does not count."""
 
@@ -342,7 +360,9 @@ class ReturnTask(CommandPart, frozen=True, tag=55):
         between("token", self.token, 1, limits.MAX_COUNTED)
 
 
-Report: TypeAlias = AckTask | AckWithLongResult | FailTask | FailWithLongError | ReturnTask
+Report: TypeAlias = (
+    AckTask | AckWithLongResult | FailTask | FailWithLongError | PostponeTask | ReturnTask
+)
 
 
 class Exchange(Command, frozen=True, tag=56):
@@ -358,7 +378,7 @@ class Exchange(Command, frozen=True, tag=56):
     queue: str
     """The queue that the reported tasks must be in; "" means any."""
     reports: tuple[Report, ...]
-    claim: ClaimInSlot | None
+    claim: ClaimInSlot | ClaimInOrder | None
 
     def check(self) -> None:
         printable("queue", self.queue)
@@ -373,6 +393,12 @@ class Exchange(Command, frozen=True, tag=56):
         at_most("reports", size_bytes, limits.MAX_PUSH_BYTES)
         if self.claim:
             self.claim.check()
+
+    @property
+    def needed_level(self) -> int:
+        if PostponeTask in map(type, self.reports):
+            return PostponeTask.level
+        return max(self.level, self.claim.level) if self.claim else self.level
 
     @property
     def weight(self) -> int:
@@ -396,6 +422,8 @@ class RetryTask(Command, frozen=True, tag=11):
     ends_later = True
 
     id: str
+    in_place: Annotated[bool, Since(12)] = False
+    """The task keeps its place among those of its host, and is refused if it is overtaken."""
 
     def check(self) -> None:
         task_id(self.id)
@@ -411,12 +439,15 @@ class SweepTasks(Command, frozen=True, tag=40):
     level = 2
     ends_later = True
     weight = limits.MAX_SWEPT_TASKS
+    may_differ = frozenset({"in_place"})
 
     state: str
     queue: str = ""
     host: str = ""
     cursor: str = ""
     dry_run: bool = False
+    in_place: Annotated[bool, Since(12)] = False
+    """As in `RetryTask`. The leader sets it for each retry in bulk."""
 
     def check(self) -> None:
         printable("queue", self.queue)

@@ -25,12 +25,14 @@ from nefia.state.records import (
     ClientSettings,
     DeadTaskFate,
     DisabledKey,
+    HostOrder,
     IssuedFile,
     KeyValue,
     PeerProfile,
     PeerSighting,
     Record,
     SpentKey,
+    TaskPlace,
     TunnelAccess,
     TunnelDefaults,
     TunnelPeer,
@@ -299,7 +301,9 @@ class RestoreRecords(Command, frozen=True, tag=75):
     def carries(cls, kind: type[Record]) -> bool:
         return kind.stored.level >= cls.level and kind.stored.restore.takes_saved
 
-    def records(self) -> list[TunnelRecord | KeyValue | SpentKey | DeadTaskFate]:
+    def records(
+        self,
+    ) -> list[TunnelRecord | KeyValue | SpentKey | DeadTaskFate | HostOrder | TaskPlace]:
         """Decode the records. Raises InvalidArgument."""
         kind: Any = KINDS.get(self.kind)
         try:

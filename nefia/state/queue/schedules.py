@@ -46,7 +46,9 @@ def scheduled_jobs(tasks: Queue) -> Iterator[Job]:
         bucket = tasks.index.bucket(queue, host or NO_HOST)
         done = bucket.at(DONE)
         last_done = tasks.table[done.last()] if done else None
-        yield Job(queue, host, last_done, _backlog(tasks, queue, bucket))
+        # Tasks behind a retry wait for their host, and not for a worker.
+        backlog = None if tasks.order.is_held_up(queue, host) else _backlog(tasks, queue, bucket)
+        yield Job(queue, host, last_done, backlog)
 
 
 def _backlog(tasks: Queue, queue: str, bucket: Bucket) -> Backlog | None:

@@ -8,6 +8,7 @@
 | leased             | ack                              | done                          |
 | leased             | fail, or the lease runs out      | pending; dead at max_attempts |
 | leased             | release of a task never begun    | pending, with an attempt less |
+| leased             | postponement, with a delay       | pending, with an attempt less |
 | pending, dead      | a late ack in an exchange        | done                          |
 | pending, leased    | cancel                           | cancelled                     |
 | dead, cancelled    | retry                            | pending, with attempt 0       |
@@ -21,7 +22,7 @@ level 12 on, a successful task may go before its retention ends (`finished`).
 A task is ready when it is pending and its `run_at_ms` has come. A claim takes the ready task with
 the highest priority, and among those the oldest: the one with the smallest number, whenever it
 became ready. If a claim covers several queues, those with that priority are served in turn, so that
-a flooded queue starves no other.
+a flooded queue starves no other. A `ClaimInOrder` takes a host's tasks one at a time (`order`).
 
 A key names one task of its queue until `KEY_MEMORY_MS` after that task has finished. A push with a
 key in use returns the existing task unchanged. So a task with a key is kept at least that long,
@@ -73,6 +74,7 @@ from nefia.state.queue.index import (
     timer_ms,
     timer_number,
 )
+from nefia.state.queue.order import HostOrders
 from nefia.state.queue.senders import key_from
 from nefia.state.records import (
     CANCELLED,
@@ -85,6 +87,7 @@ from nefia.state.records import (
     DeadTaskFate,
     DeadTaskKeeping,
     Outcome,
+    OvertakenOutcome,
     Period,
     PushedOutcome,
     QueueStats,
@@ -219,6 +222,8 @@ class Queue:
         self.retention_ms = counters.task_retention_ms
         ready_before = (counters.ready_before_ms, counters.ready_before_task)
         self.index = TaskIndex(tasks, ready_before, periods)
+        self.order = HostOrders(self.table, self.index)
+        self.order.add(tasks)
         self.dead = DeadTasks()
         self._add_dead(tasks)
         self.finished = FinishedTasks(self.table, self.index.periods)
@@ -251,6 +256,7 @@ class Queue:
         for task in tasks:
             self.table.put(task.number, task, None)
         self.index.insert(tasks)
+        self.order.add(tasks)
         self._add_dead(tasks)
         self.finished.load(tasks)
 
@@ -466,6 +472,7 @@ class Queue:
             self.table.extend(self._pushed[0].number, self._pushed)
             self.index.add(self._pushed)
             self.changes += len(self._pushed)
+            self.order.add(self._pushed)
             self._pushed = []
 
     def _holder(self, queue: str, key: str, now: int) -> keys.Holder | None:
@@ -487,10 +494,13 @@ class Queue:
         worker = intern(command.worker)
         claimed: list[Task] = []
         claimed_bytes = 0
-        is_ahead = type(command) is commands.ClaimInSlot
+        is_ahead = isinstance(command, commands.ClaimInSlot)
+        is_in_order = isinstance(command, commands.ClaimInOrder)
         takes_oldest = self.format3 or command.takes_oldest
         for taken in range(min(command.limit, MAX_CLAIM_TASKS, self.leases_left(command))):
-            if takes_oldest:
+            if is_in_order:
+                number = self.order.next_to_claim(command.queue, command.hosts)
+            elif takes_oldest:
                 number = oldest_to_claim(among)
             else:
                 number = next_to_claim(among, command.rotation + taken)
@@ -513,6 +523,8 @@ class Queue:
             if claimed and claimed_bytes > MAX_ANSWER_BYTES:
                 break
             self.last_token += 1
+            if task.host:
+                self.order.note_claim(task, is_in_order)
             self._replace(task, leased)
             claimed.append(leased)
             if is_alone:
@@ -613,7 +625,11 @@ class Queue:
             return task
         if self._has_grown_too_much and command.error:
             return _NO_ROOM_FOR_TEXT
-        if task.attempt >= task.max_attempts:
+        attempt = task.attempt
+        if isinstance(command, commands.PostponeTask):
+            attempt -= 1
+            self.order.move(task, self.order.place_ms(task))
+        if attempt >= task.max_attempts:
             return self._finish(task, DEAD, now, result=b"", error=command.error)
         delay_ms = command.retry_after_ms
         if delay_ms is None:
@@ -623,6 +639,7 @@ class Queue:
             task,
             state=PENDING,
             run_at_ms=now + delay_ms,
+            attempt=attempt,
             lease_expires_ms=0,
             error=command.error,
             updated_ms=now,
@@ -669,6 +686,8 @@ class Queue:
             return Refusal(
                 "conflict", f"Task {task.id} is {task.state.value}, not dead or cancelled."
             )
+        if command.in_place and (later := self.order.overtaken_by(task)):
+            return Refusal("conflict", f"Task {later} has run on the host after task {task.id}.")
         if task.key:
             holder = self._holder(task.queue, task.key, now)
             if holder is not None and holder is not task:
@@ -685,20 +704,26 @@ class Queue:
             updated_ms=now,
             finished_ms=0,
         )
+        place_ms = min(self.order.place_ms(task), now) if command.in_place else None
+        self.order.move(task, place_ms)
         return self._change(task, requeued)
 
     def sweep(self, command: commands.SweepTasks, now: int) -> Outcome:
-        """Retry or cancel each matching task. A task whose key another task holds is skipped."""
+        """Retry or cancel each matching task.
+
+        A task is skipped if another task holds its key, or with `in_place` if it is overtaken.
+        """
         tasks, cursor = self._matching(command)
-        if command.dry_run:
-            return SweepOutcome(len(tasks), 0, cursor)
+        overtaken = [it.number for it in tasks if command.in_place and self.order.overtaken_by(it)]
         outcomes = [
-            self.retry(commands.RetryTask(task.id), now)
+            self.retry(commands.RetryTask(task.id, command.in_place), now)
             if task.is_finished
             else self.cancel(commands.CancelTask(task.id), now)
-            for task in tasks
+            for task in ([] if command.dry_run else tasks)
         ]
         affected = sum(isinstance(outcome, TasksOutcome) for outcome in outcomes)
+        if overtaken:
+            return OvertakenOutcome(len(tasks), affected, cursor, tuple(overtaken))
         return SweepOutcome(len(tasks), affected, cursor)
 
     def remove_matching(self, command: commands.RemoveMatchingTasks, _: int) -> Outcome:
@@ -763,6 +788,8 @@ class Queue:
                 left -= self._effort(task)
             else:
                 self.index.promote(task)
+                if task.host:
+                    self.order.promote(task)
                 left -= 1
         for has_key, finished in self.index.finished.items():
             if finished and not self._remove_finished(has_key, now):
@@ -930,6 +957,8 @@ class Queue:
         self.index.remove(tasks)
         for task in tasks:
             self.table.remove(task.number)
+            if task.host:
+                self.order.remove(task)
             if task.state is DEAD:
                 self.dead.remove(task)
             self.removed(task)
@@ -946,6 +975,8 @@ class Queue:
             self.finished.add(new)
         self.table.put(new.number, new, old)
         self.index.replace(old, new)
+        if new.host:
+            self.order.replace(old, new)
         if new.state is DEAD:
             self.dead.add(new)
         elif old.state is DEAD:

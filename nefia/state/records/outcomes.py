@@ -27,6 +27,8 @@ _T = TypeVar("_T")
 
 OUTCOME_OVERHEAD_BYTES = 512
 """The overhead of a remembered outcome, and of each task in it. Names are shared, not copied."""
+NUMBER_BYTES = 64
+"""The size of a task's number in a remembered outcome."""
 
 
 class SessionOutcome(Value, frozen=True, tag=1):
@@ -90,6 +92,12 @@ class SweepOutcome(Value, frozen=True, tag=10):
     matched: int
     affected: int
     cursor: str | None
+
+
+class OvertakenOutcome(SweepOutcome, frozen=True, tag=112):
+    """The outcome of a retry in bulk that has skipped these overtaken tasks (`queue.order`)."""
+
+    overtaken: tuple[int, ...]
 
 
 HINTS = {
@@ -187,6 +195,7 @@ Outcome: TypeAlias = (
     | KvRefusal
     | LeasesOutcome
     | PushedOutcome
+    | OvertakenOutcome
 )
 
 
@@ -234,6 +243,8 @@ class Request(Value, Record, frozen=True):
             return KeyValue.stored.level
         if isinstance(self.outcome, AnswerOutcome | LeasesOutcome):
             return SAFE_DEFAULTS_LEVEL
+        if isinstance(self.outcome, OvertakenOutcome):
+            return TRIALS_LEVEL
         return max(4 if isinstance(self.delivery, str) else 0, Record.level_of_values(self))
 
     @property
@@ -254,6 +265,8 @@ class Request(Value, Record, frozen=True):
                 return RECORD_OVERHEAD_BYTES
             case ApplicationOutcome(result) | AnswerOutcome(result):
                 return OUTCOME_OVERHEAD_BYTES + len(result)
+            case OvertakenOutcome(overtaken=numbers):
+                return OUTCOME_OVERHEAD_BYTES + NUMBER_BYTES * len(numbers)
         return OUTCOME_OVERHEAD_BYTES
 
 

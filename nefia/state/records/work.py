@@ -272,6 +272,48 @@ class SpentKey(Value, Record, frozen=True, order=True):
         validation.at_most("content", len(self.content), MAX_DIGEST_BYTES)
 
 
+class HostOrder(Value, Record, frozen=True):
+    """Says that a host's tasks in a queue are claimed in order, and which has run last.
+
+    It outlasts that task, and goes only with the last task of its queue and host (`queue.order`).
+    """
+
+    stored = Stored(
+        "host_order", type_byte=112, level=12, key=("queue", "host"), restore=Restore.REPLACE
+    )
+
+    queue: str
+    host: str
+    ran_ms: int
+    """The time of the latest place whose task has run, or may have run."""
+    ran_task: int
+    """That task's number; 0 if none has run."""
+
+    def check(self) -> None:
+        validation.not_empty("queue", self.queue)
+        validation.not_empty("host", self.host, limits.MAX_HOST_BYTES)
+        between("ran_ms", self.ran_ms, 0, limits.MAX_TIME_MS)
+        between("ran_task", self.ran_task, 0, limits.MAX_COUNTED)
+
+
+class TaskPlace(Value, Record, frozen=True):
+    """When a task has taken its place among those of its host (`queue.order`).
+
+    Only a task that was delayed, postponed or retried has this record. Any other task's own times
+    give its place.
+    """
+
+    stored = Stored("task_place", type_byte=113, level=12, key=("number",), restore=Restore.REPLACE)
+
+    number: int
+    """The task's number."""
+    time_ms: int
+
+    def check(self) -> None:
+        between("number", self.number, 1, limits.MAX_COUNTED)
+        between("time_ms", self.time_ms, 0, limits.MAX_TIME_MS)
+
+
 @frozen
 class QueueStats:
     """The number of a queue's tasks in each state, and the age of its backlog."""

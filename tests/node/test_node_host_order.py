@@ -1,0 +1,51 @@
+"""Claims that wait for a host's turn, and what status says meanwhile."""
+
+from itertools import count
+
+import trio
+
+from nefia.api.queue import NOT_BEGUN
+from nefia.api.remarks.tasks import HostHeldUp
+
+_slots = count()
+
+
+def claim(cluster):
+    slot = f"slot-{next(_slots)}"
+    options = {"slot": slot, "slot_counter": 1, "request_id": slot, "limit": 1, "wait": "60s"}
+    return cluster.begin(
+        "n1", "queue_exchange", worker="w", queue="fleet", in_order=True, lease="1h", **options
+    )
+
+
+def lease_of(call):
+    [task] = call.result["tasks"]
+    return {"id": task["id"], "token": task["token"]}
+
+
+async def test_a_claim_sleeps_behind_a_busy_host_and_wakes_when_it_is_free(alone):
+    for version in ("v1", "v2"):
+        await alone.push("n1", version, queue="fleet", host="web-1")
+    first = claim(alone)
+    await trio.sleep(0.1)
+    second = claim(alone)
+    await trio.sleep(0.1)
+    log = alone.up["n1"].raft.log
+    proposed = log.last_index
+    await trio.sleep(5)
+    assert second.result is None
+    assert log.last_index <= proposed + 1  # The claim is not proposed again and again.
+
+    error = f"ssh: exit code 255{NOT_BEGUN}"
+    await alone.ask("n1", "queue_fail", error=error, retry_after="10s", **lease_of(first))
+    [notice] = alone.up["n1"].node.status().find(HostHeldUp)
+    assert (notice.task, notice.host, notice.waiting) == (1, "web-1", 1)
+    await trio.sleep(10.1)
+    assert lease_of(second)["id"] == "1"
+    assert not [*alone.up["n1"].node.status().find(HostHeldUp)]
+
+    third = claim(alone)
+    await trio.sleep(1)
+    await alone.ask("n1", "queue_ack", **lease_of(second))
+    await trio.sleep(0.1)
+    assert lease_of(third)["id"] == "2"
