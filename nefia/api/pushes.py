@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from nefia.api.action import Local, Params
+from nefia.api.action import Local, Params, Read, ReadResult
 from nefia.api.values import Name
 
 
@@ -31,6 +31,10 @@ class Pushed(Struct):
     """The other members that run services, each with the reason."""
     unchanged: bool = False
     """Only the command sets it, if it has made no version because nothing differed."""
+    services: list[str] = []
+    """The services that the version adds, changes or removes."""
+    is_tried: bool = False
+    """True if the leader puts the version on trial, which needs feature level 12."""
 
 
 class SignedFiles(Params):
@@ -57,6 +61,43 @@ class ConfigPush(SignedFiles, Local[Pushed]):
     apply them."""
 
     action = "config_push"
+    fallback: str = ""
+    """The signed digest of the rollback that follows if the version fails its trial. It has the
+    same salt and user."""
+    fallback_to: int = 0
+    """The kept version whose files that rollback has."""
+    stays_because: str = ""
+    """Why there is no `fallback`."""
+    no_revert: bool = False
+    """Let no later push go back behind this version by itself either."""
+
+
+class VersionTrial(Struct):
+    """What has become of a pushed version."""
+
+    version: int
+    """The number of the version."""
+    state: str
+    """`on_trial`, `good`, `failed`, or `superseded` if another push has cut its trial short."""
+    services: list[str]
+    """The services on which it is tried."""
+    error: str = ""
+    """Why it has failed."""
+    stays_because: str = ""
+    """Why the cluster has not gone back after the failure."""
+    reverted_to: int | None = None
+    """If the cluster has gone back, the good version whose files the next version has."""
+
+
+class Trials(ReadResult):
+    trials: list[VersionTrial]
+    """Those of the last 32 versions, oldest first."""
+
+
+class ConfigTrials(Read[Trials]):
+    """List the trials of the pushed versions. A version from before feature level 12 has none."""
+
+    action = "config_trials"
 
 
 class ReloadChecked(Struct):

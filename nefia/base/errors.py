@@ -23,6 +23,7 @@ EXIT_REFUSED = 5
 EXIT_PERMISSION = 6
 EXIT_UNKNOWN_OUTCOME = 7
 EXIT_NO_DAEMON = 8
+EXIT_REVERTED = 9
 EXIT_INTERRUPTED = 130
 
 EXIT_CODES: dict[str, int] = {
@@ -48,6 +49,7 @@ EXIT_CODES: dict[str, int] = {
     "tls": EXIT_PERMISSION,
     "timeout": EXIT_UNKNOWN_OUTCOME,
     "no_daemon": EXIT_NO_DAEMON,
+    "reverted": EXIT_REVERTED,
 }
 """The exit code of the command line for each error code. Other codes exit with `EXIT_FAILED`."""
 
@@ -418,6 +420,12 @@ class ServiceFailed(NefiaError):
     """A service did not start, exited, or could not be reloaded."""
 
     code = "service_failed"
+
+
+class Reverted(NefiaError):
+    """A pushed version has failed its trial, and the last good version serves again."""
+
+    code = "reverted"
 
 
 class GuardLost(NefiaError):

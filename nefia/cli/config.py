@@ -4,24 +4,26 @@ A push sends a *bundle*: the `services:` of nefia.yaml with the files that they 
 signs the bundle's digest with the operator key twice. With the first signature, the members only
 check the bundle and report what would change. The second, after the operator's confirmation, lets
 them install it. A rollback pushes a kept bundle again, as a new version.
+
+The command then waits for the version's trial (`config_trial`). Since no daemon has the key, it has
+also signed the rollback with which the leader goes back if that trial fails.
 """
 
 from __future__ import annotations
 
 import os
-import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
 import click
 from msgspec import to_builtins
+from msgspec.structs import replace
 
 from nefia.admin.client import Answer
-from nefia.api.cluster import GetStatus, ServiceList
+from nefia.api.cluster import GetStatus
 from nefia.api.pushes import ConfigCheck, ConfigPush, PushChecked, Pushed, ReloadCheck
-from nefia.api.services import BEFORE_START_RUNS, ServiceStatus
 from nefia.api.status import Status
 from nefia.base.caller import MAX_USER_CHARACTERS
 from nefia.base.errors import (
@@ -35,8 +37,9 @@ from nefia.base.errors import (
     ServiceFailed,
     TLSFailed,
 )
+from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.base.text import listed, printable
-from nefia.cli import config_history
+from nefia.cli import config_history, config_trial
 from nefia.cli.confirmation import confirm
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.old_daemon import checks_before_upgrade, notes_before_upgrade, require_upgradable
@@ -47,20 +50,11 @@ from nefia.cli.provider_preview import show_left_behind
 if TYPE_CHECKING:
     from nefia.config import Config
     from nefia.config.push.bundle import Bundle, Origin
+    from nefia.config.push.fallback import NoWayBack, WayBack
+    from nefia.config.push.history import History
 
 PUSH_SECONDS = 150.0
 """The time limit for the daemon's answer. It exceeds the limits of all steps of a push."""
-CALM_SECONDS = 2.0
-"""After a push, the services are watched until all of them have run for this long."""
-PROBATION_SECONDS = 10.0
-"""A restarted service that `fails_late` is watched until this long after its start, since a program
-runs before it has loaded its code."""
-RECOVERY_SECONDS = 120.0
-"""The push fails if a container still crashes so long after its project's start."""
-WATCH_SECONDS = 15.0
-"""After this long, the command no longer waits for services that start slowly. It always awaits a
-`before_start`, and the start of a service that `fails_late`."""
-POLL_SECONDS = 0.1
 STATUS_SECONDS = 3.0
 """How long a check waits for the daemon, without which it works too."""
 
@@ -118,11 +112,18 @@ def check(setup: Setup, file: str | None) -> None:
 _dry_run = click.option(
     "--dry-run", is_flag=True, help="Check and show the changes, but make none."
 )
+_no_revert = click.option(
+    "--no-revert",
+    is_flag=True,
+    help="Leave this version in force if it fails its trial, as after a change of the database "
+    "that the earlier code cannot work with.",
+)
 
 
 @config.command()
 @yes_option
 @_dry_run
+@_no_revert
 @click.option(
     "--force",
     is_flag=True,
@@ -130,11 +131,16 @@ _dry_run = click.option(
     "`config check` for a fact of its machine, or a file has become too large to be copied.",
 )
 @pass_setup
-def push(setup: Setup, yes: bool, dry_run: bool, force: bool) -> None:
+def push(setup: Setup, yes: bool, dry_run: bool, no_revert: bool, force: bool) -> None:
     """Give all members this node's services, and the files that they name.
 
     Every reachable member checks them first. The changes apply without a failover, and a member
     that is down catches up when it returns. It needs root, mTLS and the operator key.
+
+    The new version is on trial until the services that it changes have been ready for 10 s. If one
+    of them fails, the leader goes back to the last good version, unless that could do harm. The
+    command waits for this, and exits with 0 only if the version is good. It exits with 9 if the
+    last good version serves again.
     """
     config = config_to_push(setup)
     # The other servers check the files that change there, but this one has them already.
@@ -143,9 +149,10 @@ def push(setup: Setup, yes: bool, dry_run: bool, force: bool) -> None:
         raise InvalidConfiguration(" ".join(lacks).removesuffix("."), hint=hint)
     if not force:
         _require_no_machine_faults(setup, config)
-    signed = push_of(setup, config, force=force)
+    signed = push_of(setup, config, force=force, no_revert=no_revert)
     checked = signed.check()
     if not force:
+        signed.require_no_repeat(checked.result)
         _require_equal_files(checked.result)
     if left_out := ", ".join(_left_out(config)):
         note(f"Not copied: {left_out}. To copy a file, name it in its service's files:.")
@@ -167,17 +174,23 @@ def config_to_push(setup: Setup) -> Config:
     return config
 
 
-def push_of(setup: Setup, config: Config, *, force: bool = False) -> SignedPush:
+def push_of(
+    setup: Setup, config: Config, *, force: bool = False, no_revert: bool = False
+) -> SignedPush:
     """Prepare a push of this node's files as they are now."""
     from nefia.config.push.bundle import pack
 
-    return SignedPush(setup, config, setup.call(GetStatus()), partial(pack, config), force=force)
+    status = setup.call(GetStatus())
+    return SignedPush(
+        setup, config, status, partial(pack, config), force=force, no_revert=no_revert
+    )
 
 
 @config.command()
 @click.argument("version", required=False)
 @yes_option
 @_dry_run
+@_no_revert
 @click.option(
     "--force",
     is_flag=True,
@@ -185,8 +198,10 @@ def push_of(setup: Setup, config: Config, *, force: bool = False) -> SignedPush:
     "come back. With --yes, also accept a version that is not verified.",
 )
 @pass_setup
-def rollback(setup: Setup, version: str | None, yes: bool, dry_run: bool, force: bool) -> None:
-    """Push a kept VERSION again, as a new version. The default is the one before the newest.
+def rollback(
+    setup: Setup, version: str | None, yes: bool, dry_run: bool, no_revert: bool, force: bool
+) -> None:
+    """Push a kept VERSION again, as a new version. The default is the last good one before this.
 
     `nefia config history` lists the versions. The alert channels stay as they are. It needs root
     and the operator key.
@@ -202,7 +217,7 @@ def rollback(setup: Setup, version: str | None, yes: bool, dry_run: bool, force:
     status = setup.call(GetStatus())
     assert config.path is not None
     history = History(config.path, status.cluster_id or "")
-    name = _previous(status) if version is None else version
+    name = _last_good(setup, status) if version is None else version
     kept = history.find(name)
     as_kept = history.bundle(kept)
     if not force:
@@ -218,7 +233,9 @@ def rollback(setup: Setup, version: str | None, yes: bool, dry_run: bool, force:
         _review(config, name, bundle, why)
         _accept_unverified(name, yes=yes, force=force)
     pack = partial(repack, bundle)
-    signed = SignedPush(setup, config, status, pack, rollback_of=name, force=force)
+    signed = SignedPush(
+        setup, config, status, pack, rollback_of=name, force=force, no_revert=no_revert
+    )
     checked = signed.check()
     if version is None and checked.result.unchanged and bundle != with_keys:
         raise Conflict(
@@ -230,13 +247,17 @@ def rollback(setup: Setup, version: str | None, yes: bool, dry_run: bool, force:
         show(pushed.json | {"changed": True})
 
 
-def _previous(status: Status) -> str:
+def _last_good(setup: Setup, status: Status) -> str:
+    from nefia.config.push.fallback import last_good
+
     if status.config_version is None:
         raise NotFound(
             "there is no push to roll back on this node",
             hint="run the command on a server; nefia config history lists what it has kept",
         )
-    return str(status.config_version.cluster - 1)
+    trials = config_trial.known_trials(setup, status)
+    newest = max([status.config_version.cluster, *trials])
+    return str(last_good(newest, config_trial.not_good(trials)))
 
 
 def _review(config: Config, name: str, bundle: Bundle, why: str) -> None:
@@ -280,35 +301,75 @@ class SignedPush:
         *,
         rollback_of: str = "",
         force: bool = False,
+        no_revert: bool = False,
     ) -> None:
-        from nefia.config.push.bundle import SALT_BYTES, Origin, digest_of
+        from nefia.config.push.bundle import SALT_BYTES, Origin
 
         self._setup = setup
         self._config = config
         self._status = status
         self._force = force
-        salt = os.urandom(SALT_BYTES)
+        self._no_revert = no_revert
+        self._salt = os.urandom(SALT_BYTES)
         user = os.environ.get("SUDO_USER") or "root"
-        user = printable(user[:MAX_USER_CHARACTERS])
-        self._bundle = pack(salt, Origin(user, status.node_id, rollback_of))
-        self._digest = digest_of(self._bundle)
-        self._source = salt.hex(), user, rollback_of, force
+        self._user = printable(user[:MAX_USER_CHARACTERS])
+        self._bundle = pack(self._salt, Origin(self._user, status.node_id, rollback_of))
+        self._source = self._salt.hex(), self._user, rollback_of, force
 
-    def _signed(self, audience: str, version: int) -> str:
-        from nefia.config.push.bundle import KIND
+    def _signed(self, audience: str, version: int, bundle: bytes) -> str:
+        from nefia.config.push.bundle import KIND, digest_of
         from nefia.config.service_files import directory_of
         from nefia.state.cluster.statements import encode_statement
         from nefia.tls.operator_key import sign
 
         directory = directory_of(self._config)
-        return encode_statement(sign(directory, audience, KIND, version, self._digest))
+        return encode_statement(sign(directory, audience, KIND, version, digest_of(bundle)))
+
+    def _history(self) -> History:
+        from nefia.config.push.history import History
+
+        assert self._config.path is not None
+        return History(self._config.path, self._status.cluster_id or "")
+
+    def _way_back(self, version: int) -> WayBack | NoWayBack:
+        """Return what becomes of `version` if it fails."""
+        from nefia.config.push.bundle import Bundle
+        from nefia.config.push.fallback import NoWayBack, last_good, way_back
+
+        if self._no_revert:
+            return NoWayBack("it was pushed with --no-revert")
+        if self._status.feature_level < TRIALS_LEVEL:
+            return NoWayBack(config_trial.OLDER_MEMBER)
+        trials = config_trial.known_trials(self._setup, self._status)
+        to = last_good(version, config_trial.not_good(trials))
+        return way_back(self._config, self._history(), to, Bundle.decode(self._bundle))
+
+    def _request(self, version: int) -> ConfigPush:
+        """Sign the push, and as the version after it the rollback for the case that it fails."""
+        from nefia.config.push.bundle import Origin, repack
+        from nefia.config.push.fallback import NoWayBack
+
+        cluster_id = self._status.cluster_id or ""
+        request = ConfigPush(self._signed(cluster_id, version, self._bundle), *self._source)
+        if self._status.feature_level < TRIALS_LEVEL:  # This node's daemon may be the older one.
+            return request
+        back = self._way_back(version)
+        if isinstance(back, NoWayBack):
+            return replace(request, stays_because=back.why, no_revert=self._no_revert)
+        origin = Origin(self._user, self._status.node_id, str(back.to))
+        fallback = self._signed(cluster_id, version + 1, repack(back.bundle, self._salt, origin))
+        return replace(request, fallback=fallback, fallback_to=back.to)
 
     def check(self) -> Answer[PushChecked]:
         """Have the members check the bundle, and show what it would change."""
+        from nefia.config.push.fallback import NoWayBack
+
         checked = self.check_quietly()
         if not checked.result.unchanged:
             _show_changes(self._status.node_id, checked.result)
             show_left_behind(self._setup, self._config, self._bundle)
+            if isinstance(back := self._way_back(checked.result.version), NoWayBack):
+                note(f"If this version fails, it stays in force, since {back.why}.")
         if absent := ", ".join(checked.result.unreachable):
             note(f"Not checked on these unreachable members: {absent}.")
         return checked
@@ -318,7 +379,7 @@ class SignedPush:
 
         versions = self._status.config_version
         audience = check_audience(self._status.cluster_id or "")
-        statement = self._signed(audience, 1 + (versions.cluster if versions else 0))
+        statement = self._signed(audience, 1 + (versions.cluster if versions else 0), self._bundle)
         try:
             return self._setup.answer(ConfigCheck(statement, *self._source), timeout=PUSH_SECONDS)
         except OutcomeUnknown:
@@ -332,11 +393,27 @@ class SignedPush:
             note("\nInterrupted. Nothing was changed.")
             raise
 
+    def require_no_repeat(self, checked: PushChecked) -> None:
+        """Raise NefiaError if this only repeats a push that has failed and was rolled back.
+
+        That has put the good files back on this node too. Without this, a script's second attempt
+        would find nothing to push, and take its deployment for a success.
+        """
+        from nefia.config.push.installation import is_untouched
+
+        if checked.changes.get(self._status.node_id):
+            return
+        before = config_trial.known_trials(self._setup, self._status).get(checked.version - 2)
+        if before and before.reverted_to and is_untouched(self._config, self._history()):
+            config_trial.report_failure(self._setup, before, changed=False)
+
     def is_wanted(self, checked: Answer[PushChecked], *, yes: bool, dry_run: bool) -> bool:
         """Return whether to go on, and otherwise show the command's result. Raises if refused."""
         found = checked.result
         if found.unchanged and not self._force:
             same = unchanged_push(found)
+            if self._status.feature_level >= TRIALS_LEVEL and not dry_run:
+                config_trial.await_good(self._setup, same.version)
             result = checked.json if dry_run else to_builtins(same)
             show(result | {"changed": False}, f"Nothing to push. {_in_force(same)}.")
             return False
@@ -348,17 +425,20 @@ class SignedPush:
         return True
 
     def commit(self, version: int, remark: str) -> Answer[Pushed]:
-        """Install the bundle, and watch whether the services still run."""
-        pushed_at = time.monotonic()
+        """Install the bundle, and wait until it has proven to work. Raises NefiaError."""
         answer = self.install(version, remark)
-        services = config_history.load_leniently(self._setup).services  # A rollback brings others.
-        _watch_services(self._setup, [each.name for each in services if each.fails_late], pushed_at)
+        if answer.result.is_tried:
+            config_trial.await_good(self._setup, version)
+            line(f"Version {version} is good.")
+        else:
+            config_trial.await_running(self._setup, answer.result)
         return answer
 
     def install(self, version: int, remark: str) -> Answer[Pushed]:
-        statement = self._signed(self._status.cluster_id or "", version)
+        """Install the bundle. Its trial goes on without this command."""
+        request = self._request(version)
         try:
-            answer = self._setup.answer(ConfigPush(statement, *self._source), timeout=PUSH_SECONDS)
+            answer = self._setup.answer(request, timeout=PUSH_SECONDS)
         except OutcomeUnknown as error:
             error.hint = (
                 "this node's daemon tries to finish the push for ten minutes, also after a "
@@ -373,7 +453,7 @@ class SignedPush:
             line(f"{_in_force(pushed)}{remark}.")
         for name, reason in pushed.behind.items():
             note(f"{name} starts no service until it has caught up: {reason}")
-        if not pushed.installed:
+        if not (pushed.installed or pushed.is_tried):
             raise ServiceFailed(
                 f"version {version} is committed, but no node has installed it",
                 changed=True,
@@ -390,83 +470,6 @@ def unchanged_push(found: PushChecked) -> Pushed:
 
 def _in_force(pushed: Pushed) -> str:
     return f"Version {pushed.version} is in force on {', '.join(pushed.installed)}"
-
-
-def _watch_services(setup: Setup, fail_late: Iterable[str], pushed_at: float) -> None:
-    """Wait until the leader's services have run for a moment. Raises ServiceFailed if one fails."""
-    began = time.monotonic()
-    until = began + CALM_SECONDS
-    awaited = ""
-    on_probation = set(fail_late)
-    restarted: set[str] = set()
-    while (now := time.monotonic()) < until:
-        try:
-            listed = setup.call(ServiceList())
-        except NefiaError as error:
-            note(f"Could not check whether the services run after the push: {error.message}.")
-            return
-        unsettled = [s for s in listed.services if s.wanted and s.state != "running"]
-        _require_none_failing(listed.node_id, unsettled)
-        if preparing := [s for s in unsettled if s.waits_for == BEFORE_START_RUNS]:
-            if preparing[0].name != awaited:
-                awaited = preparing[0].name
-                note(f"Waiting for before_start of {awaited}. Ctrl-C does not stop it.")
-            began = now  # The push must report a migration that fails late.
-        for each in (s for s in listed.services if s.wanted and s.name in on_probation):
-            began_at = now - each.since_ms / 1000
-            if each.state == "running" and began_at > pushed_at:
-                until = max(until, began_at + PROBATION_SECONDS)
-                on_probation.remove(each.name)  # A worker may start again after each batch.
-                restarted.add(each.name)
-            elif each.state in ("stopping", "starting") and not each.awaits_jobs:
-                began = now  # Its own timeouts end that.
-        if _is_recovering([s for s in listed.services if s.name in restarted]):
-            until = max(until, now + CALM_SECONDS)
-            began = now
-        if unsettled and now > began + WATCH_SECONDS:
-            _note_waits(unsettled)
-            return
-        if unsettled:
-            until = max(until, now + CALM_SECONDS)
-        time.sleep(POLL_SECONDS)
-
-
-def _is_recovering(restarted: list[ServiceStatus]) -> bool:
-    """Tell whether a container may yet recover from a crash. Raises ServiceFailed."""
-    for each in (s for s in restarted if s.state == "running" and s.waits_for):
-        if each.since_ms > 1000 * RECOVERY_SECONDS:
-            raise ServiceFailed(
-                f"{each.name} does not run steadily: {each.waits_for}",
-                changed=True,
-                hint=f"read nefia service logs {each.name}. Then fix it and push again, or run "
-                "nefia config rollback",
-            )
-        return True
-    return False
-
-
-def _require_none_failing(leader: str, unsettled: list[ServiceStatus]) -> None:
-    if failing := [each for each in unsettled if each.failures and not each.awaits_jobs]:
-        errors = "; ".join(f"{each.name}: {each.error}" for each in failing)
-        raise ServiceFailed(
-            f"on the leader {leader}, a service fails: {errors}",
-            changed=True,
-            hint=f"read nefia service logs {failing[0].name}. Then fix it and push again, or "
-            "run nefia config rollback. Unless it is the portal, later services may wait for "
-            "it, and on_failure may move all services to another node",
-        )
-
-
-def _note_waits(unsettled: list[ServiceStatus]) -> None:
-    """A worker that awaits jobs may have been changed or removed."""
-    if workers := ", ".join(each.name for each in unsettled if each.awaits_jobs):
-        note(f"The change of {workers} takes effect when the running jobs have ended.")
-    if others := ", ".join(_with_its_wait(each) for each in unsettled if not each.awaits_jobs):
-        note(f"Not running yet: {others}. See nefia service list.")
-
-
-def _with_its_wait(service: ServiceStatus) -> str:
-    return f"{service.name} ({service.waits_for})" if service.waits_for else service.name
 
 
 def _require_root() -> None:

@@ -8,6 +8,7 @@ signature of the operator key.
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -15,8 +16,11 @@ import click
 from msgspec import Struct
 
 from nefia.api.cluster import GetStatus
+from nefia.api.pushes import VersionTrial
 from nefia.base.errors import InvalidConfiguration, NefiaError, NotFound
+from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.base.text import format_second
+from nefia.cli.config_trial import known_trials
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.output import note, show, show_data, show_table
 from nefia.state.limits import MAX_UTC_MS
@@ -44,6 +48,10 @@ class KeptVersion(Struct):
     rollback_of: str = ""
     problem: str = ""
     """Why it is not verified."""
+    result: str = ""
+    """The state of its trial. It is empty without a daemon, and for a version that has had none."""
+    error: str = ""
+    """Why it has failed."""
 
 
 @click.command(cls=NefiaCommand)
@@ -52,26 +60,47 @@ def history(setup: Setup) -> None:
     """List the versions that this node has kept, and who has pushed them.
 
     These are the last ten pushes and what they have overwritten: 0 is the state before the first
-    push, and 3.1 is version 3 with local edits.
+    push, and 3.1 is version 3 with local edits. RESULT says whether a version is good, has failed,
+    is on trial, or was superseded during its trial. Only that column needs the daemon.
     """
     kept = _history(setup, load_leniently(setup))
-    listed = [(_listed(kept, each), each) for each in reversed(kept.by_name().values())]
+    trials = _trials(setup)
+    listed = [(_listed(kept, each, trials), each) for each in reversed(kept.by_name().values())]
     if show_data({"versions": [version for version, _ in listed]}):
         return
     if not listed:
         note("This node has kept no versions. A server keeps them from the first push on.")
         return
-    rows = [
-        (it.name, it.at, it.by, it.node, "yes" if it.verified else "no", _remarks(it, each))
-        for it, each in listed
-    ]
-    show_table(("VERSION", "AT", "BY", "NODE", "VERIFIED", "NOTE"), rows)
+    rows = [_row(it, each) for it, each in listed]
+    show_table(("VERSION", "AT", "BY", "NODE", "VERIFIED", "RESULT", "NOTE"), rows)
 
 
-def _listed(history: History, kept: Kept) -> KeptVersion:
+def _row(listed: KeptVersion, kept: Kept) -> tuple[str, ...]:
+    verified = "yes" if listed.verified else "no"
+    result = listed.result.replace("_", " ")
+    return listed.name, listed.at, listed.by, listed.node, verified, result, _remarks(listed, kept)
+
+
+def _trials(setup: Setup) -> dict[str, VersionTrial]:
+    """Return the trials by their versions' names, or none without a daemon."""
+    with suppress(NefiaError):
+        status = setup.call(GetStatus())
+        trials = known_trials(setup, status, "linearizable" if status.leader_id else "local")
+        newest = status.config_version.cluster if status.config_version else 0
+        at_upgrade = min(trials, default=newest + 1) - 1  # That version counts as good.
+        if at_upgrade and status.feature_level >= TRIALS_LEVEL:
+            trials[at_upgrade] = VersionTrial(at_upgrade, "good", [])
+        return {str(version): each for version, each in trials.items()}
+    return {}
+
+
+def _listed(history: History, kept: Kept, trials: Mapping[str, VersionTrial]) -> KeptVersion:
     is_installed = kept.version == history.store.installed()
     at = format_second(min(max(kept.at_s, 0), MAX_UTC_MS // 1000))
     listed = KeptVersion(history.name_of(kept), at, is_installed)
+    if trial := trials.get(listed.name):
+        listed.result = trial.state
+        listed.error = trial.error
     try:
         origin = history.bundle(kept).origin
     except NefiaError as error:

@@ -129,6 +129,8 @@ def show_error(error: NefiaError, *, after_change: bool = False) -> None:
     changed = _CHANGED.get(error.changed, _CHANGED["unknown"])
     if error.changed is False and error.details.get("workers_stopped"):
         changed = "The services have not moved, but the workers were asked to stop, and restart."
+    if error.code == "reverted" and error.changed:
+        changed = "The change was undone."
     if error.changed is False and after_change:
         changed = "The command had already made a change, which stays."
     note(f"{changed} {_sentence(step, capital=True)}".rstrip())

@@ -594,6 +594,7 @@ class Daemon:
                     own=self._embedded_services(nursery),
                     hold=provisioner.hold if provisioner else lambda: "",
                     is_installing=provisioner.is_installing if provisioner else lambda: False,
+                    clearance=provisioner.clear_for_start if provisioner else None,
                     raft_addresses=self._addresses,
                     extensions=[each.extension for each in self._features.parts],
                     sockets=ServiceSockets(
@@ -603,7 +604,7 @@ class Daemon:
                 nursery.start_soon(KnownPeers(self._config.state_dir, node.replica, members).run)
                 nursery.start_soon(node.run, listeners)
                 if provisioner is not None:
-                    provisioner.start_beside_node(nursery)
+                    provisioner.start_beside_node(node, nursery)
                 if cluster.enabled:
                     nursery.start_soon(watch_files, lambda: self._config, node.drift_monitor)
                     host, port = parse_address(cluster.bind_addr)
@@ -810,7 +811,8 @@ def make_dispatcher(
     """
     loaded = features or LoadedFeatures()
     if parts is not None:
-        owners += tuple(filter(None, [parts.statements, parts.certificates, parts.sender]))
+        provisioning = parts.statements, parts.certificates, parts.sender, parts.trials
+        owners += tuple(filter(None, provisioning))
 
     async def load_features() -> list[MakeOwners]:
         await loaded.load_all(node)

@@ -9,7 +9,7 @@ import trio
 from nefia.api.remarks import Remark
 from nefia.api.remarks.daemon import PushNotInstalled
 from nefia.api.status import Status
-from nefia.config import Config
+from nefia.config import Config, ServiceConfig
 from nefia.config.push.store import Version
 from nefia.config.service_files import directory_of
 from nefia.node.node import Node
@@ -18,6 +18,7 @@ from nefia.provisioning.clocks_and_io import Surroundings
 from nefia.provisioning.invitations import Inviter
 from nefia.provisioning.push.receiver import Receiver, Reload
 from nefia.provisioning.push.sender import Sender
+from nefia.provisioning.push.trials import TrialKeeper
 from nefia.provisioning.reloader import CredentialsReloader
 from nefia.provisioning.statements import Statements
 
@@ -54,15 +55,21 @@ class Provisioner:
             self.inviter.pending,
             renews=config().cluster.tls_auto_renew,
         )
-        self.sender = Sender(*parts, self.receiver) if self.receiver else None
+        self.sender: Sender | None = None
+        self.trials: TrialKeeper | None = None
+        if self.receiver:
+            self.sender = Sender(*parts, self.receiver)
+            self.trials = TrialKeeper(outside, node, self.receiver, self.sender)
 
     def start(self, nursery: trio.Nursery) -> None:
         """Start the tasks that last as long as the daemon."""
         for part in (self.certificates, self.inviter):
             nursery.start_soon(part.run)
 
-    def start_beside_node(self, nursery: trio.Nursery) -> None:
-        """Start the tasks that end with the node, in its nursery."""
+    def start_beside_node(self, node: Node, nursery: trio.Nursery) -> None:
+        """Start the tasks that end with the node, in its nursery. The node must not lead yet."""
+        if self.trials is not None:
+            node.leader_tasks.append(self.trials.lead)
         for part in (self.statements, self.receiver, self.sender):
             if part is not None:
                 nursery.start_soon(part.run)
@@ -75,6 +82,10 @@ class Provisioner:
         """Return why this node may start no service, or ""."""
         return self.receiver.why_behind() if self.receiver else ""
 
+    async def clear_for_start(self, service: ServiceConfig) -> str:
+        """Wait until the service may start, or return why it may not."""
+        return await self.trials.clear_for_start(service) if self.trials else ""
+
     def is_installing(self) -> bool:
         """Return whether this node has the pushed files, and its first attempt is under way."""
         return bool(self.receiver and self.receiver.is_installing and not self.receiver.problem)
@@ -86,5 +97,6 @@ class Provisioner:
     def remarks(self) -> Iterator[Remark]:
         yield from self.certificates.warnings()
         yield from self.statements.warnings()
+        yield from self.trials.remarks() if self.trials else ()
         if self.receiver and self.receiver.problem and (versions := self.receiver.versions()):
             yield PushNotInstalled(versions.cluster, self.receiver.problem)

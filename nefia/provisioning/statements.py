@@ -26,7 +26,13 @@ from nefia.base.errors import Conflict, NefiaError, NotLeader
 from nefia.config.push.bundle import KIND as PUSH_KIND
 from nefia.node.node import Node
 from nefia.provisioning.clocks_and_io import Surroundings
-from nefia.state.cluster.statements import decode_statement, encode_statement
+from nefia.state.cluster.statements import (
+    Submission,
+    decode_statement,
+    decode_submission,
+    encode_statement,
+    encode_submission,
+)
 from nefia.state.commands import PutStatement
 from nefia.state.records import Statement, unless_refused
 from nefia.tls.keystore import MODES, STATEMENTS, write_file
@@ -72,29 +78,30 @@ class Statements:
     def warnings(self) -> list[StatusWarning]:
         return [*self._problems.values()]
 
-    async def submit(self, statement: Statement) -> None:
-        """Commit `statement` through the leader. Raises like `commit` and `Forwarder.forward`."""
+    async def submit(self, command: Submission) -> None:
+        """Commit through the leader. Raises like `commit` and `Forwarder.forward`."""
         try:
-            await self.commit(statement)
+            await self.commit(command)
         except NotLeader:
-            await self._node().forwarder.ask_leader(api.PutStatement(encode_statement(statement)))
+            await self._node().forwarder.ask_leader(api.PutStatement(encode_submission(command)))
 
     @performs(api.PutStatement)
     async def put_statement(self, request: api.PutStatement) -> api.Committed:
-        statement = decode_statement(request.statement)
-        await self.commit(statement)
-        return api.Committed(statement.version)
+        command = decode_submission(request.statement)
+        await self.commit(command)
+        return api.Committed(command.version)
 
-    async def commit(self, statement: Statement) -> None:
-        """Commit `statement` on the leader, which verifies it so that no junk uses up versions.
+    async def commit(self, command: Submission) -> None:
+        """Commit a statement on the leader, which verifies it so that no junk uses up versions.
 
         Raises Conflict unless its version is new, and like `require_signed` and `Replica.change`.
         """
+        statement = command.statement
         node = self._node()
         node.replica.require_leader()
         await self._outside.in_thread(require_signed, self.directory, node.cluster_id, statement)
         is_new = self.committed(statement.kind) != statement
-        unless_refused(await node.replica.change(PutStatement.of(statement)))
+        unless_refused(await node.replica.change(command))
         if is_new and statement.kind == PUSH_KIND:
             await node.history.record(ConfigPushed(statement.version))
 
@@ -127,7 +134,7 @@ class Statements:
                 if theirs == ours:
                     continue
                 is_settled = False
-                if theirs and (not ours or theirs.version >= ours.version):
+                if theirs and (not ours or _may_follow(theirs, ours)):
                     await self._accept(theirs)
                 elif ours:
                     await self._submit_again(ours, theirs)
@@ -159,7 +166,13 @@ class Statements:
                 f"{self.directory / STATEMENTS} and restart nefia"
             )
         with suppress(NefiaError):
-            await self.submit(ours)
+            await self.submit(PutStatement.of(ours))
+
+
+def _may_follow(theirs: Statement, ours: Statement) -> bool:
+    """Two statements share a version after `recover`, and so do a push and the unused fallback of
+    the push before it. The one that was signed later counts."""
+    return (theirs.version, theirs.signed_s) >= (ours.version, ours.signed_s)
 
 
 def read_statements(directory: Path) -> tuple[str, dict[str, Statement]]:

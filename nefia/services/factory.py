@@ -17,7 +17,7 @@ from nefia.base.streams import Network
 from nefia.config import ServiceConfig
 from nefia.node.node import Node
 from nefia.services.checks.eligibility import Condition, EligibilityCheck
-from nefia.services.checks.health import Health
+from nefia.services.checks.health import Clearance, Health
 from nefia.services.conntrack.sync import ConntrackSync
 from nefia.services.data.acceptance import Acceptance
 from nefia.services.data.disk import Disk
@@ -69,7 +69,8 @@ class ServiceFactory:
 
     `guard` is None if no service needs one. `network` must add no TLS of its own. `own` are the
     services of a program that embeds the node; they follow the configured ones. While `hold`
-    returns a reason, no service starts; if that lasts, the node is ineligible.
+    returns a reason, no service starts; if that lasts, the node is ineligible. Each start of a
+    service first awaits its `clearance`.
     """
 
     def __init__(
@@ -84,6 +85,7 @@ class ServiceFactory:
         own: Sequence[EmbeddedService] = (),
         hold: Callable[[], str] = lambda: "",
         is_installing: Callable[[], bool] = lambda: False,
+        clearance: Clearance | None = None,
         raft_addresses: Callable[[], Iterable[str]] = tuple,
         extensions: Iterable[MakeExtension] = (),
         sockets: Sockets = NO_SOCKETS,
@@ -99,7 +101,9 @@ class ServiceFactory:
         self._data = DataKeeper(node, clock, disk or Disk(clock))
         self._data.configure(self._configs)
         self.acceptance = Acceptance(node, self._data)
-        self._health = Health(node.node_id, clock, hold, node.failovers.note_outage, self._data)
+        self._health = Health(
+            node.node_id, clock, hold, node.failovers.note_outage, self._data, clearance
+        )
         self.addresses = self._health.addresses
         self.addresses.configure(services)  # A witness must not have a virtual IP either.
         self.flows = ConntrackSync(node, clock, self._configs)

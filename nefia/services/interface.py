@@ -257,6 +257,10 @@ class HealthSource:
         """Return the reason why no service may start here now, or "". Running ones go on."""
         return ""
 
+    async def clearance(self, config: Supervisable) -> str:
+        """Record what the cluster must know before a start. Return why it may not begin, or ""."""
+        return ""
+
 
 class TenureTask(Protocol):
     """A task that runs during each tenure. No service starts before it has called `started`."""

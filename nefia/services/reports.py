@@ -2,7 +2,8 @@
 
 Changes of state go to watchers and the history. Failures also go to the leader's placement, which
 may move the services to another node. The service's `on_failure` says when: `yield` at the first
-failure, `auto` after several, and `retry` never. `_on_failure_of` has its default.
+failure, `auto` after several, and `retry` never. `_on_failure_of` has its default. The failure of a
+service that is on trial after a push moves nothing.
 """
 
 from __future__ import annotations
@@ -60,6 +61,9 @@ class Reports:
 
     def failed(self, each: Supervised) -> None:
         self._history.failed(each)
+        trial = self._node.replica.applier.machine.trials.open
+        if trial and each.name in trial.services:
+            return  # Another node would run the same files. Going back is the remedy.
         on_failure = self._on_failure_of(each)
         if on_failure == YIELD or (on_failure == AUTO and each.failures >= AUTO_FAILURES):
             self._to_move[each.name] = each

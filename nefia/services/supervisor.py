@@ -186,6 +186,9 @@ class Supervisor:
                 each.error = obstacle
                 return Event.BLOCK
             await trio.lowlevel.checkpoint_if_cancelled()
+        if obstacle := await self._health.clearance(each.service.config):
+            each.error = obstacle
+            return Event.BLOCK
         config = each.service.config
         tenure = evolve(tenure, memory=self._memories(each.name))
         error = f"not ready within its start_timeout of {config.start_timeout:g} s"

@@ -33,6 +33,7 @@ from nefia.state.cluster import data
 from nefia.state.cluster.history import History
 from nefia.state.cluster.service_lease import ServiceLease
 from nefia.state.cluster.statements import StatementTable
+from nefia.state.cluster.trials import TrialTable
 from nefia.state.commands import PLAIN_PUSHES, Change, Command, PushTasks
 from nefia.state.consistency import checked
 from nefia.state.deduplication import RequestCache, with_texts, without_texts
@@ -80,6 +81,7 @@ from nefia.state.records import (
     TasksOutcome,
     TaskState,
     TimeOutcome,
+    Trial,
     TunnelRecord,
     unless_refused,
 )
@@ -125,7 +127,7 @@ _OWN_RECORDS: dict[Restore, tuple[type[Record], ...]] = {
         ApplicationState,
         ApplicationPart,
     ),
-    Restore.LOCAL: (Statement,),
+    Restore.LOCAL: (Statement, Trial),
     Restore.VOID: (Request, Slot),
 }
 """The records that `Machine` loads, saves and restores by name, since each has its own part."""
@@ -192,6 +194,7 @@ class Machine:
             it for kind in of if issubclass(kind, TunnelRecord) for it in of[kind]
         )
         self.statements = StatementTable(of[Statement])
+        self.trials = TrialTable(of[Trial], self.statements)
         self._pending_restore: PendingRestore | None = None
         self.replaced = 0
         """Counts completed restores. Watchers get no events for the records that a restore
@@ -237,7 +240,10 @@ class Machine:
             commands.PledgeTenure: self.service_lease.acquire,
             commands.ReleaseTenure: self.service_lease.release,
             commands.Remember: self.service_lease.remember,
-            commands.PutStatement: self.statements.store,
+            commands.PutStatement: self.trials.store,
+            commands.BeginTrial: self.trials.begin,
+            commands.NotePreparation: self.trials.note_preparation,
+            commands.EndTrial: self.trials.end,
             commands.ApplicationCommand: _weakly(self._apply_to_application),
             **self._handlers_of_hub(),
         }
@@ -652,6 +658,7 @@ class Machine:
             + self.tunnels.digest()
             + self.service_lease.table.digest()
             + self.statements.digest()
+            + self.trials.digest()
             + (self.application.digest() if self.application else 0)
         )
         return f"{total % DIGEST_MODULUS:0{2 * DIGEST_BYTES}x}"
@@ -868,6 +875,7 @@ class Machine:
             filter(None, (self._counters(), self.budget.limit, self._queue.keeping)),
             filter(None, (self._queue.retention,)),
             self.statements.in_order(),
+            self.trials.in_order(),
             map(sessions.__getitem__, session_ids),
             map(periods.__getitem__, sorted(periods)),
             tasks,

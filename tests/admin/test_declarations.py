@@ -18,6 +18,7 @@ from nefia.daemon.daemon import make_dispatcher
 from nefia.daemon.reload import ReloadPreview
 from nefia.provisioning.certificates import CertificateManager
 from nefia.provisioning.push.sender import Sender
+from nefia.provisioning.push.trials import TrialKeeper
 from nefia.provisioning.statements import Statements
 from nefia.state.records import TaskState
 from tests.cli.fake_daemon import FakeDaemon
@@ -42,6 +43,7 @@ def test_every_declared_action_has_a_handler():
     tls = Mock(
         statements=blank(Statements), certificates=blank(CertificateManager), sender=blank(Sender)
     )
+    tls.trials = blank(TrialKeeper)
     owners = map(blank, (Probe, LogActions, DataActions, ReloadPreview))
     actions = make_dispatcher(Mock(), Mock(), Mock(), tls, *owners).actions
     assert actions.keys() == ACTIONS.keys()

@@ -8,12 +8,10 @@ from unittest.mock import MagicMock, Mock
 import pytest
 
 from nefia.api.alerts import AlertsTestUrl, ServerTested
-from nefia.api.cluster import Services
 from nefia.api.history import Elected
 from nefia.api.remarks.data import DataPinned
 from nefia.api.remarks.public_addresses import PublicName
 from nefia.api.remarks.unfenced import UnitNotFenced
-from nefia.api.services import BEFORE_START_RUNS
 from nefia.base.errors import (
     Conflict,
     DrillRefused,
@@ -34,7 +32,7 @@ from nefia.config.schema.services import HookConfig
 from nefia.services import machine_faults
 from nefia.services.virtual_ip import placement
 from tests.admin import statuses
-from tests.admin.statuses import failed, member
+from tests.admin.statuses import member
 from tests.cli.fake_daemon import FakeDaemon, run
 
 
@@ -76,19 +74,6 @@ class TestAPush:
         config._require_no_machine_faults(answering(status), "config")
         machine_faults.require_none.assert_called_once_with("config", "uncured")
 
-    def test_a_migration_is_awaited_however_long_it_takes(self, monkeypatch, capsys):
-        def call(request):
-            migrating = failed(error=None, failures=0, waits_for=BEFORE_START_RUNS)
-            has_failed = clock.now > 3 * config.WATCH_SECONDS
-            return Services(node_id="node-1", services=[failed() if has_failed else migrating])
-
-        clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
-        clock.sleep = lambda pause: setattr(clock, "now", clock.now + pause)
-        monkeypatch.setattr(config, "time", clock)
-        with pytest.raises(ServiceFailed):
-            config._watch_services(SimpleNamespace(call=call), (), 0)
-        assert capsys.readouterr().err.count("Waiting for before_start of vpn") == 1
-
 
 def test_config_check_fails_only_if_the_daemon_would_refuse_the_file(monkeypatch, tmp_path):
     monkeypatch.setattr("nefia.config.tunnel.references.tunnel_names", lambda _: ["wg0"])
@@ -117,7 +102,11 @@ class TestARollback:
         assert "admit it again" in run("config", "rollback", "3", "--yes").stderr
         config.SignedPush.assert_not_called()
         assert run("config", "rollback", "3", "--force").exit_code == 0
-        assert config.SignedPush.call_args.kwargs == {"rollback_of": "3", "force": True}
+        assert config.SignedPush.call_args.kwargs == {
+            "rollback_of": "3",
+            "force": True,
+            "no_revert": False,
+        }
 
     @pytest.mark.parametrize(
         ("options", "said"), [(["--yes"], "is not verified"), ([], "needs confirmation")]
@@ -301,14 +290,6 @@ class TestAChannelIsTested:
             alerts._test_other_servers(setup, self.CHANNEL)
         assert failure.value.message.startswith("the channel chat was added, but the test has")
         assert setup.call.call_args.args[0].only_others
-
-
-def test_a_push_watches_the_services_that_it_has_brought(monkeypatch):
-    services = [SimpleNamespace(name=it, fails_late=it == "shop") for it in ("ip", "shop")]
-    monkeypatch.setattr(config.config_history, "load_leniently", lambda _: Mock(services=services))
-    stub(monkeypatch, config, "_watch_services")
-    config.SignedPush.commit(Mock(), 4, "")
-    assert config._watch_services.call_args.args[1] == ["shop"]
 
 
 def test_an_unequal_image_is_named_before_the_files_that_it_is_built_from():

@@ -183,10 +183,3 @@ def test_a_digest_depends_on_the_salt(app):
     fill(app, CODE)
     service = command(directory=str(app))
     assert digests(app, service, salt=b"one") != digests(app, service, salt=b"two")
-
-
-def test_beside_an_older_member_a_script_has_the_digest_that_it_expects(app):
-    fill(app, CODE)
-    service = command("sh", f"{app}/server.js", directory=str(app))
-    expected = uncopied.blake2b(b"salt 3 one", digest_size=16).hexdigest()
-    assert digests(app, service, are_all_new=False) == {f"{app}/server.js": expected}

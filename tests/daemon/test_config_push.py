@@ -153,6 +153,7 @@ def test_a_lost_answer_or_a_failing_service_is_reported(tmp_path_factory, action
     app = {"name": "app", "wanted": True, "state": "waiting", "failures": 1, "error": "exit code 1"}
     usual = {"config_check": checked, "service_list": {"node_id": "node-1", "services": [app]}}
     usual["config_push"] = {"version": 1, "installed": ["node-1"], "behind": {}}
+    usual["config_push"]["services"] = ["app"]
     with FakeDaemon(state_dir, **usual | answers):
         assert told in run("--config", member.setup.config, "config", "push", "--yes").stderr
 

@@ -22,9 +22,9 @@ PROVISIONING_MUTANTS = (
     _mutant(
         "a push is committed before any member has stored it",
         "nefia/provisioning/push/sender.py",
-        "        answers = await self._ask_all(Store(statement))\n",
-        "        await self._statements.submit(statement)\n"
-        "        answers = await self._ask_all(Store(statement))\n",
+        "        stored = await self._store(trial.statement, ",
+        "        await self._statements.submit(trial)\n"
+        "        stored = await self._store(trial.statement, ",
         f"{PUSHES}::test_files_must_be_durable_on_a_majority_of_the_servers",
     ),
     _mutant(

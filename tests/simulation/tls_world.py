@@ -239,7 +239,7 @@ class TlsWorld(World):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(machine.credentials.run)
             machine.provisioner.start(nursery)
-            machine.provisioner.start_beside_node(nursery)
+            machine.provisioner.start_beside_node(process.node, nursery)
             await super()._run_node(process, listeners)
 
     async def serve(self, name: str, request: dict[str, Any]) -> bytes:

@@ -126,6 +126,7 @@ def test_kinds_name_the_classes_of_records() -> None:
     run(driver, b"null", queue="invoices")
     driver.do(commands.SetStateLimit(1 << 30))
     driver.do(commands.PutStatement("ca", 1, 0, b"", b""))
+    driver.do(commands.BeginTrial(1, 0, b"", b""))
     driver.do(commands.SetKeyDisabled("A" * 43 + "=", True))
     driver.do(commands.AddTunnelPeerV4("wg0", "laptop", "A" * 43 + "=", owner="Anna"))
     driver.do(commands.SetTunnelDefaults("wg0", lifetime_ms=1))
@@ -271,6 +272,9 @@ STRANGE: list[Command] = [
     commands.SetRetention(HUGE, HUGE),
     commands.SetStateLimit(HUGE),
     commands.PutStatement(NO_TEXT, HUGE, -HUGE, b"", b""),
+    commands.BeginTrial(HUGE, -HUGE, b"", b"", (NO_TEXT,), None, NO_TEXT),
+    commands.NotePreparation(HUGE, NO_TEXT),
+    commands.EndTrial(HUGE, NO_TEXT),
     commands.BeginRestore(NO_TEXT, HUGE, HUGE, HUGE, -HUGE, HUGE),
     commands.RestorePart(NO_TEXT, 0, b"\xc1", b""),
     commands.EndRestore(NO_TEXT, HUGE, HUGE),

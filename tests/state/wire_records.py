@@ -21,6 +21,7 @@ from nefia.state.records import (
     DisabledKey,
     Event,
     Expectation,
+    Fallback,
     Grant,
     GrantKind,
     HostOrder,
@@ -62,6 +63,7 @@ from nefia.state.records import (
     TasksOutcome,
     TaskState,
     TimeOutcome,
+    Trial,
     TunnelAccess,
     TunnelDefaults,
     TunnelDns,
@@ -133,6 +135,7 @@ POLICY = AccessPolicy(
     expectations=(Expectation("staff", "payroll", reaches=False, ports="22/tcp"),),
 )
 STATEMENT = Statement("config", 3, 1_790_000_000, b"{}", b"\x03" * 64)
+FALLBACK = Fallback(1, 1_790_000_000, b"\x05" * 32, b"\x06" * 64)
 
 OUTCOMES: tuple[Outcome, ...] = (
     SessionOutcome(SESSION),
@@ -202,4 +205,5 @@ RECORDS: tuple[Record, ...] = (
     MAPPING,
     HostOrder("default", "web-1", 70_000, 3),
     TaskPlace(4, 60_000),
+    Trial(3, ("web",), "failed", FALLBACK, "a secret differs", True, ("web",), "exit code 1", 2),
 )

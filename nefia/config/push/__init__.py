@@ -4,6 +4,7 @@
 * `draft` makes the bundle of a push or a rollback from its `source`.
 * `plan` works out what a bundle would write on this node, and validates the result.
 * `changes` describes that for the operator, without secrets.
+* `outline` finds the services that it changes, and `fallback` the way back if those fail.
 * `store` keeps bundles on disk, and installs a plan so that a crash leaves no half of it.
 * `history` names, verifies and prunes the kept versions.
 * `installation` puts those steps together, and keeps what they overwrite.

@@ -100,6 +100,37 @@ def describe(before: PushPlan, after: PushPlan, *, reveal: bool = False) -> list
     return [printable(line, MAX_LINE_CHARACTERS) for line in lines[:MAX_LINES]] + more
 
 
+def hidden_differences(old: PushPlan, new: PushPlan) -> list[str]:
+    """Name what differs between two plans and may hold a secret, whatever its content.
+
+    The settings of a service that only `new` has do not count, since `old` has none in their place.
+    """
+    found = []
+    sections = {each.get("name"): each for each in new.services()}
+    for section in old.services():
+        was = dict(_values(section))
+        now = dict(_values(sections.get(section.get("name"), {})))
+        hidden = (_SECRET_KEYS.search(key) for key in was | now if was.get(key) != now.get(key))
+        found += [f"{match[2]} of {section.get('name')}" for match in hidden if match]
+    secret_paths = _secret_files(old, new)
+    before = _all_sides(old, secret_paths)
+    after = _all_sides(new, secret_paths)
+    for path in before | after:
+        sides = [each[path] for each in (before, after) if path in each]
+        is_equal = len(sides) > 1 and sides[0].content == sides[1].content
+        if not is_equal and any(it.is_secret and it.kind != "directory" for it in sides):
+            found.append(str(path))
+    return list(dict.fromkeys(found))
+
+
+def _all_sides(plan: PushPlan, secret_paths: Container[str]) -> dict[Path, _Side]:
+    sides = _entries(plan.file_sets, secret_paths)
+    for path, file in plan.files.items():
+        side = _of_file(file, is_tunnel=False)
+        sides[path] = side._replace(is_secret=side.is_secret or str(path) in secret_paths)
+    return sides
+
+
 def _secret_files(*plans: PushPlan) -> set[str]:
     """Return the paths that any of the plans keeps secret, with the targets of symlinks."""
     named = {path for plan in plans for path in plan.secret_files()}

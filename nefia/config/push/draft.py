@@ -7,12 +7,11 @@ services and files into a *draft*, and refuses the push unless the draft has tha
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
 from attrs import frozen
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 
 from nefia.base.errors import Conflict, NefiaError
 from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL, TRIALS_LEVEL
@@ -26,6 +25,7 @@ from nefia.config.push.bundle import Bundle, Origin, digest_of
 from nefia.config.push.changes import describe
 from nefia.config.push.history import History
 from nefia.config.push.installation import stored_plan
+from nefia.config.push.outline import Outline
 from nefia.config.push.plan import PushPlan
 from nefia.config.push.rollback import for_rollback
 from nefia.config.push.source import Source
@@ -33,7 +33,6 @@ from nefia.config.push.store import Version
 from nefia.config.schema import compose
 from nefia.config.schema.data import DATA_KEYS
 from nefia.config.schema.grants import GRANT_KEYS
-from nefia.config.schema.services import ServiceConfig
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import MAX_SCRIPT_BYTES, files_of, named_paths
 
@@ -56,6 +55,8 @@ class Draft:
     """The directories of each service's data, as far as they are known."""
     local: dict[str, list[str]]
     """Each service's `accept_local_data`."""
+    services: set[str]
+    """The services that differ from the version in force. Empty without a copy of that."""
 
 
 def draft(
@@ -63,13 +64,11 @@ def draft(
 ) -> Draft:
     """Return the bundle whose digest the command has signed. Raises NefiaError."""
     assert running.path is not None
-    origin = Origin(source.user, node_id, source.rollback_of) if source.user else UNSET
     before = stored_plan(running, history, last)
-    services: Sequence[ServiceConfig] = ()
     places: dict[str, list[Place]] = {}
+    local: dict[str, list[str]] = {}
     if source.rollback_of:
-        kept = for_rollback(running, history, history.bundle(history.find(source.rollback_of)))
-        data = bundle.repack(kept, source.salt, origin)
+        data = _repacked(running, node_id, history, source)
     elif history.store.is_interrupted():
         raise Conflict(
             "this node has installed only a part of a version, so its files are a mix of two",
@@ -78,26 +77,52 @@ def draft(
     else:
         is_root = os.geteuid() == 0
         config = load(running.path, state_dir=str(running.state_dir), environ={}, is_root=is_root)
-        data = bundle.pack(config, source.salt, origin)
-        services = config.services
-        places = places_by_service(services)
+        data = bundle.pack(config, source.salt, _origin(node_id, source))
+        places = places_by_service(config.services)
+        local = local_data_of(config.services)
         if before and not source.force:
             _require_still_copied(config, before)
             _require_built(config, before, Bundle.decode(data))
+    _require_signed_bytes(running, data, digest)
+    plan = PushPlan.of(running, Bundle.decode(data))
+    if source.rollback_of:
+        places, local = data_after_rollback(running, plan)
+    return Draft(
+        data=data,
+        has_file_sets=bool(plan.file_sets),
+        levels=_levels(plan),
+        changes=describe(before, plan) if before else None,
+        places=places,
+        local=local,
+        services=Outline.of(before).changed_by(running, plan) if before else set(),
+    )
+
+
+def draft_fallback(
+    running: Config, node_id: str, history: History, source: Source, digest: bytes
+) -> bytes:
+    """Return the bundle of the rollback that the command has signed too. Raises NefiaError."""
+    data = _repacked(running, node_id, history, source)
+    _require_signed_bytes(running, data, digest)
+    return data
+
+
+def _origin(node_id: str, source: Source) -> Origin | UnsetType:
+    return Origin(source.user, node_id, source.rollback_of) if source.user else UNSET
+
+
+def _repacked(running: Config, node_id: str, history: History, source: Source) -> bytes:
+    kept = for_rollback(running, history, history.bundle(history.find(source.rollback_of)))
+    return bundle.repack(kept, source.salt, _origin(node_id, source))
+
+
+def _require_signed_bytes(running: Config, data: bytes, digest: bytes) -> None:
     if digest_of(data) != digest:
         raise Conflict(
             "the files that this command has signed differ from those that the daemon reads "
             f"through {running.path}",
             hint="they were edited meanwhile, or --config names another file; run it again",
         )
-    plan = PushPlan.of(running, Bundle.decode(data))
-    if source.rollback_of:
-        with suppress(NefiaError):  # The start of each service checks its data in any case.
-            services = _services_after_rollback(running, plan)
-            places = places_by_service(services)
-    changes = describe(before, plan) if before else None
-    local = local_data_of(services)
-    return Draft(data, bool(plan.file_sets), _levels(plan), changes, places, local)
 
 
 def _levels(plan: PushPlan) -> dict[str, int]:
@@ -107,11 +132,19 @@ def _levels(plan: PushPlan) -> dict[str, int]:
     return {key: level for key, level in KEY_LEVELS.items() if any(key == it for _, it in used)}
 
 
-def _services_after_rollback(running: Config, plan: PushPlan) -> Sequence[ServiceConfig]:
-    """Return nothing unless the keys change, since a project's volumes depend on its files too."""
-    services = services_in_text(running, plan.text)
-    before = {each.name: each.declared for each in running.services}
-    return services if {each.name: each.declared for each in services} != before else ()
+def data_after_rollback(
+    running: Config, plan: PushPlan
+) -> tuple[dict[str, list[Place]], dict[str, list[str]]]:
+    """Return `places` and `local` of the draft of a rollback.
+
+    They are empty unless the keys change, since a project's volumes depend on its files too.
+    """
+    with suppress(NefiaError):  # The start of each service checks its data in any case.
+        services = services_in_text(running, plan.text)
+        before = {each.name: each.declared for each in running.services}
+        if {each.name: each.declared for each in services} != before:
+            return places_by_service(services), local_data_of(services)
+    return {}, {}
 
 
 def not_portable(config: Config) -> list[Path]:

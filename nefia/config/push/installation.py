@@ -9,9 +9,12 @@ change nothing.
 
 from __future__ import annotations
 
+from pathlib import Path
+
 from attrs import evolve
 
 from nefia.config.files import writer
+from nefia.config.files.sets import contents_of
 from nefia.config.files.sparing import refuse, spare
 from nefia.config.push.bundle import Bundle, digest_of
 from nefia.config.push.changes import describe
@@ -95,6 +98,22 @@ def is_edited(config: Config, history: History, base: Version, state: PushPlan) 
     """Return False only if `state` is known to be version `base`. Raises NefiaError."""
     last = stored_plan(config, history, base)
     return last is None or _differ(last, state)
+
+
+def is_untouched(config: Config, history: History) -> bool:
+    """Return whether nobody has written a service's file since this node's last installation.
+
+    The content cannot tell that: a deployment may bring the same files again on purpose.
+    """
+    plan = stored_plan(config, history, history.store.installed())
+    if plan is None or config.path is None:
+        return False
+    installed_ns = history.store.installed_ns()
+    try:
+        paths = [config.path, *plan.files, *map(Path, contents_of(plan.file_sets))]
+        return all(path.stat().st_mtime_ns <= installed_ns for path in paths)
+    except OSError:
+        return False
 
 
 def left_out_by_rollback(config: Config, history: History, name: str, plan: PushPlan) -> list[str]:

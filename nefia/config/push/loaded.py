@@ -18,6 +18,7 @@ from nefia.config.push.bundle import Bundle, digest_of
 from nefia.config.push.changes import describe
 from nefia.config.push.history import History
 from nefia.config.push.installation import is_edited
+from nefia.config.push.outline import Outline
 from nefia.config.push.plan import PushPlan
 from nefia.config.push.store import Version
 from nefia.config.schema.top_level import Config
@@ -34,6 +35,7 @@ class Loaded:
         """The files that were last loaded."""
         self._images: dict[str, object] = {}
         """The container images at that time. A build or a pull gives a tag another one."""
+        self._outline = Outline({}, {}, {})
         self._states: dict[bytes, PushPlan] = {}
         """The last two loaded states since a push, by fingerprint and oldest first. If an edit is
         reloaded before it is pushed, the state to keep is the older of the two.
@@ -50,6 +52,7 @@ class Loaded:
             self._newest = _fingerprint(plan)
             self._files = dict(plan.files)
             self._images = _images_of(config)
+            self._outline = Outline.of(plan)
             earlier = [each for each in self._states.items() if each[0] != self._newest]
             self._states = dict([*earlier[-1:], (self._newest, plan)])
         if is_pushed:
@@ -63,6 +66,16 @@ class Loaded:
         """Return whether the disk still has what was last loaded. Raises NefiaError."""
         has_its_files = self._newest == _fingerprint(PushPlan.present(config))
         return has_its_files and self._images == _images_of(config)
+
+    def changed_by(self, config: Config, plan: PushPlan) -> set[str]:
+        """Return the services that would differ from what was loaded. Raises NefiaError."""
+        changed = self._outline.changed_by(config, plan)
+        if earliest := self.earliest():  # An edit may have been reloaded before the first push.
+            changed |= Outline.of(earliest).changed_by(config, plan)
+        for service in config.services:
+            if any(self._images.get(name) != it for name, it in kind_of(service).images()):
+                changed.add(service.name)
+        return changed
 
     def edited(self, present: PushPlan) -> set[Path]:
         """Return the paths in `present` whose content or mode has changed since the last load."""

@@ -83,6 +83,12 @@ class PushStore:
         except (ValueError, TypeError, KeyError):
             return Version()
 
+    def installed_ns(self) -> int:
+        """Return the time of the last installation. None of its files was modified later."""
+        with suppress(OSError):
+            return (self._directory / INSTALLED).stat().st_mtime_ns
+        return 0
+
     def bundle(self, version: Version) -> bytes | None:
         """Return the stored bundle, which the caller must verify, or None."""
         return self._read(_stem(version) + BUNDLE)

@@ -75,13 +75,10 @@ def digests(
     services: Iterable[ServiceConfig],
     data: Collection[Path],
     salt: bytes,
-    *,
-    are_all_new: bool = True,
 ) -> dict[str, str]:
     """Return a salted digest of each such file that this node can read, by its path. Blocks.
 
-    `data` has the real paths of the declared data. A member of 0.9.0 knows no marks, and
-    compares only what the command lines name.
+    `data` has the real paths of the declared data.
     """
     tops = [
         plan.directory,
@@ -95,12 +92,11 @@ def digests(
     found: dict[str, str] = {}
     for service in services:
         named += _named_paths(service)
-        if are_all_new:
-            declared = [*kind_of(service).compared_files()]
-            only_read += [*_scripts(service), *kind_of(service).code_files(), *declared]
-            directories += filter(None, [service.directory_for("run"), *declared])
-            for name, value in kind_of(service).images():
-                found[IMAGE + name] = ONLY_READ + _salted(salt, repr(value).encode())
+        declared = [*kind_of(service).compared_files()]
+        only_read += [*_scripts(service), *kind_of(service).code_files(), *declared]
+        directories += filter(None, [service.directory_for("run"), *declared])
+        for name, value in kind_of(service).images():
+            found[IMAGE + name] = ONLY_READ + _salted(salt, repr(value).encode())
 
     for path in filter(places.should_be_equal, _normal(only_read)):
         digest = _digest(path, salt, MAX_NAMED_BYTES)

@@ -115,10 +115,6 @@ class ComposeConfig(WithData):
     keys: tuple[str, ...] = keys_key()
 
     @property
-    def fails_late(self) -> bool:
-        return True  # A check says nothing about the other containers.
-
-    @property
     def is_worker(self) -> bool:
         return self.finishes_jobs
 

@@ -277,11 +277,6 @@ class ServiceBase:
         return bool(self.check or self.check_tcp or self.check_http)
 
     @property
-    def fails_late(self) -> bool:
-        """True if a bad version may seem to run for some seconds, so that a push watches longer."""
-        return False
-
-    @property
     def has_can_run(self) -> bool:
         return bool(self.can_run or self.can_run_tcp or self.can_run_http)
 

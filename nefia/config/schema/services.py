@@ -440,10 +440,6 @@ class CommandConfig(ProgramBase):
         return evolve(self, env=tuple((variables | dict(self.env)).items()), env_file=None)
 
     @property
-    def fails_late(self) -> bool:
-        return not (self.has_check or self.ready)
-
-    @property
     def is_worker(self) -> bool:
         return self.finishes_jobs or self.is_queue_worker
 

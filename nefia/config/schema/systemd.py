@@ -76,10 +76,6 @@ class SystemdConfig(WithData):
     keys: tuple[str, ...] = keys_key()
 
     @property
-    def fails_late(self) -> bool:
-        return not self.has_check
-
-    @property
     def is_worker(self) -> bool:
         return self.finishes_jobs
 

@@ -11,6 +11,8 @@ insists. A rollback is a push of a kept bundle. Then (`sender`):
    into the log (`nefia.provisioning.statements`). The push no longer depends on its sender.
 4. **Install.** Each member sees the statement, fetches the bundle from any other if it lacks it,
    writes the files and reloads (`receiver`). Until then it starts no service.
+5. **Try.** The leader watches the services that the version has changed. If one fails, it commits
+   a rollback that the command has signed and had stored with the push (`trials`, `judge`).
 
 Every member verifies the signature and the digest itself, at each step. `bundles` moves the files,
 `collector` fills the gaps in a server's history, and `messages` has the requests between members.

@@ -53,7 +53,14 @@ class Locate:
 
 @frozen
 class Store:
-    """Make the sender's bundle durable."""
+    """Make the sender's bundle durable. The `lines` name the services that it would change."""
+
+    statement: Statement
+
+
+@frozen
+class ReviewFallback:
+    """Like `Check`, for the stored rollback with which the leader is about to go back."""
 
     statement: Statement
 
@@ -100,7 +107,7 @@ class KeptVersions:
 
 LIST_KEPT = Call(61, ListKept, KeptVersions, max_answer_bytes=16 * 1024)
 
-Request: TypeAlias = Check | Compare | Locate | Store | Fetch | Await | Confirm
+Request: TypeAlias = Check | Compare | Locate | Store | ReviewFallback | Fetch | Await | Confirm
 CALLS: dict[type[Request], Call[Any, Answer]] = {
     kind: Call(
         number,
@@ -118,6 +125,7 @@ CALLS: dict[type[Request], Call[Any, Answer]] = {
         (23, Await, 3),
         (60, Confirm, 4),
         (62, Compare, 10),
+        (63, ReviewFallback, 12),
         (69, Locate, 11),
     )
 }

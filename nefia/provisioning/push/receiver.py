@@ -23,11 +23,9 @@ from nefia.base.errors import (
     Conflict,
     InvalidConfiguration,
     NefiaError,
-    NewerFormat,
     Permission,
     ShuttingDown,
 )
-from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.base.text import printable
 from nefia.config import Config
 from nefia.config.files import writer
@@ -35,6 +33,7 @@ from nefia.config.files.sparing import MAX_NAMED, refuse, spare
 from nefia.config.push import local_changes, uncopied
 from nefia.config.push.bundle import KIND, Bundle, check_audience
 from nefia.config.push.changes import describe
+from nefia.config.push.draft import data_after_rollback
 from nefia.config.push.installation import install, left_out_by_rollback, stored_plan
 from nefia.config.push.loaded import Loaded
 from nefia.config.push.plan import PushPlan
@@ -53,11 +52,13 @@ from nefia.provisioning.push.messages import (
     Fetch,
     Locate,
     Request,
+    ReviewFallback,
     Store,
 )
 from nefia.provisioning.push.requirements import (
     attachments_of,
     new_obstacles,
+    require_accepted,
     why_new_units_cannot_run,
 )
 from nefia.provisioning.statements import Statements
@@ -204,10 +205,7 @@ class Receiver:
             self.problem = ""
 
         try:
-            data = await self.bundles.obtain(
-                version, filter(self.bundles.may_lead, self.bundles.connected())
-            )
-            await self._install(statement, data, release)
+            await self._install(statement, await self._obtain(version), release)
         except NefiaError as error:
             first_line = error.message.partition("\n")[0]
             problem = "; ".join(filter(None, (first_line, error.hint)))
@@ -221,6 +219,10 @@ class Receiver:
         self._attempted.set()
         self._attempted = trio.Event()
         return not self.problem
+
+    async def _obtain(self, version: Version) -> bytes:
+        servers = filter(self.bundles.may_lead, self.bundles.connected())
+        return await self.bundles.obtain(version, servers)
 
     async def _install(
         self, statement: Statement, data: bytes, release: Callable[[], None]
@@ -248,6 +250,8 @@ class Receiver:
                     self.bundles.require_may_lead(peer)  # The answer quotes the files.
                     return await self._check(peer, statement)
                 return await self._keep(peer, version_of(statement))
+            case ReviewFallback(statement):
+                return await self._review_fallback(peer, statement)
             case Compare(statement):
                 return await self._compare(peer, statement)
             case Locate(statement):
@@ -285,6 +289,18 @@ class Receiver:
             )
         return Answer(lines=tuple(lines))
 
+    async def _review_fallback(self, peer: str, statement: Statement) -> Answer:
+        await self.verify(statement, is_check=False)
+        node = self._node()
+        if not node.may_lead:
+            return Answer(is_witness=True)
+        self.bundles.require_may_lead(peer)
+        data = await self._obtain(version_of(statement))
+        config = self._config()
+        plan, _, lines = await self.bundles.on_disk(self._review, config, data, node.leads)
+        require_accepted(node, *await self.bundles.on_disk(data_after_rollback, config, plan))
+        return Answer(lines=tuple(lines))
+
     def _review(
         self, config: Config, data: bytes, is_leader: bool
     ) -> tuple[PushPlan, Config, list[str]]:
@@ -296,11 +312,6 @@ class Receiver:
         spared = spare(plan.file_sets, plan.data_rules(config))
         if not bundle.rollback_of:
             refuse(spared.found)
-        elif spared.found and self._node().replica.feature_level < SAFE_DEFAULTS_LEVEL:
-            raise NewerFormat(
-                f"{spared.found[0].fact()}, and a member's older nefia would not spare it",
-                hint="upgrade all members first, or push the old code",
-            )
         loaded, lacking, faults = plan.validate(config)
         present = PushPlan.present(config, plan)
         found = new_obstacles(config, loaded, lacking, self.loaded.edited(present), faults)
@@ -340,15 +351,13 @@ class Receiver:
         self.bundles.require_may_lead(peer)
         data = await self.bundles.fetch(version_of(statement), [peer])
 
-        are_all_new = self._node().replica.feature_level >= SAFE_DEFAULTS_LEVEL
-
         def digests() -> dict[str, str]:
             bundle = Bundle.decode(data)
             config = self._config()
             plan = PushPlan.of(config, bundle)
             services = plan.validate(config)[0].services
             declared = plan.data_rules(config).accepted
-            return uncopied.digests(plan, services, declared, bundle.salt, are_all_new=are_all_new)
+            return uncopied.digests(plan, services, declared, bundle.salt)
 
         found = await self.bundles.on_disk(digests)
         return Answer(lines=tuple(f"{digest} {path}" for path, digest in found.items()))
@@ -374,8 +383,15 @@ class Receiver:
                 f"version {accepted.number} has been pushed meanwhile",
                 hint="check this node's files, and run the command again",
             )
-        await self.bundles.obtain(version, [peer])
-        return Answer()
+        data = await self.bundles.obtain(version, [peer])
+
+        def changed() -> set[str]:
+            config = self._config()
+            with suppress(NefiaError):  # The installation reports that.
+                return self.loaded.changed_by(config, PushPlan.of(config, Bundle.decode(data)))
+            return set()
+
+        return Answer(lines=tuple(sorted(await self.bundles.on_disk(changed))))
 
     async def _await(self, number: int) -> Answer:
         def is_in_force() -> bool:
@@ -384,7 +400,7 @@ class Receiver:
 
         for seconds in (AWAIT_SECONDS, VALIDATION_SECONDS):
             with self._outside.move_on_after(seconds):
-                # The command watches the services next, so they must have seen their new files.
+                # The version counts only once the services have seen their new files.
                 while self._node().may_lead and (self.is_installing or not is_in_force()):
                     await self._attempted.wait()
                 return Answer(is_witness=not self._node().may_lead)

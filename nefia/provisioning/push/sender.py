@@ -2,9 +2,9 @@
 
 The command sends a *statement*, which is the operator's signature of the packed files, the
 *bundle*. First `check` has the members validate the bundle and describe the changes. After the
-operator's confirmation, `push` has the servers store the bundle, commits the statement to the log,
-and waits for the installations. The push is noted on disk as *pending* until the commit, so that
-`run` can finish it after a crash.
+operator's confirmation, `push` has the servers store the bundle, and that of its fallback. It
+then commits the statement to the log, which begins the trial, and waits for the installations. The
+push is noted on disk as *pending* until the commit, so that `run` can finish it after a crash.
 """
 
 from __future__ import annotations
@@ -18,6 +18,8 @@ from typing import TypeAlias
 
 import structlog
 import trio
+from attrs import evolve
+from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
 from nefia.admin.attempts import BETWEEN_LEADERS
@@ -34,10 +36,11 @@ from nefia.base.errors import (
     Overloaded,
     PeerUnreachable,
 )
+from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.config import Config
 from nefia.config.push import uncopied
 from nefia.config.push.bundle import KIND
-from nefia.config.push.draft import Draft, draft
+from nefia.config.push.draft import Draft, draft, draft_fallback
 from nefia.config.push.source import Source
 from nefia.config.push.store import Version
 from nefia.node.node import Node
@@ -51,13 +54,15 @@ from nefia.provisioning.push.messages import (
     Confirm,
     Locate,
     Request,
+    ReviewFallback,
     Store,
 )
 from nefia.provisioning.push.receiver import AWAIT_SECONDS, VALIDATION_SECONDS, Receiver, version_of
 from nefia.provisioning.push.requirements import require_accepted, require_one_link
 from nefia.provisioning.statements import Statements
-from nefia.state.cluster.statements import decode_statement, encode_statement
-from nefia.state.records import Statement
+from nefia.state.cluster.statements import decode_statement, decode_submission, encode_submission
+from nefia.state.commands import BeginTrial, PutStatement
+from nefia.state.records import MAX_TRIED_SERVICES, Fallback, Statement
 
 STEP_SECONDS = AWAIT_SECONDS + 5.0
 """How long a member may take for one request, and the cluster to elect a leader for the commit."""
@@ -138,7 +143,9 @@ class Sender:
             await self._bundles.on_disk(_require_deleted_everywhere, changes)
         absent = [name for name, each in answers.items() if isinstance(each, NefiaError)]
         is_same = drafted.changes == [] and not any(changes.values())
-        is_needless = is_same and await self._is_confirmed(version - 1, absent)
+        trial = self._node().machine.trials.current
+        is_retry = trial is not None and trial.state == "failed"  # The cause may be gone by now.
+        is_needless = is_same and not is_retry and await self._is_confirmed(version - 1, absent)
         if not is_needless:
             self._require_majority(answers)
         if not source.rollback_of:  # This node's files are the new ones already.
@@ -201,9 +208,17 @@ class Sender:
             set_caller(source.user or caller_user())  # The signature covers this name.
             _log.info("push_begins", version=version.number, by=describe_caller("this node"))
             await self._bundles.on_disk(self._bundles.store.keep, version, drafted.data)
+            trial = replace(
+                BeginTrial.of(statement),
+                services=tuple(sorted(drafted.services)),
+                fallback=await self._keep_fallback(request, source, version.number + 1),
+                stays_because=request.stays_because,
+                no_revert=request.no_revert,
+            )
+            trial.check()
             try:
-                await self._set_pending(statement)
-                await self._store_and_commit(statement)
+                await self._set_pending(trial)
+                pushed = await self._store_and_commit(trial)
             except OutcomeUnknown:
                 raise
             except NefiaError:
@@ -216,7 +231,40 @@ class Sender:
         answers = await self._ask_all(Await(version.number), drafted.has_file_sets)
         await self._receiver.collector.keep_edited_away(base.number, earlier)
         behind = {n: each.message for n, each in answers.items() if isinstance(each, NefiaError)}
-        return Pushed(version.number, [*_with_files(answers)], behind)
+        return replace(pushed, installed=[*_with_files(answers)], behind=behind)
+
+    async def _keep_fallback(
+        self, request: ConfigPush, source: Source, number: int
+    ) -> Fallback | None:
+        """Pack and store the rollback that the command has signed too. Raises NefiaError."""
+        if not request.fallback:
+            return None
+        signed = decode_statement(request.fallback)
+        if signed.version != number:
+            raise InvalidArgument(f'"fallback" must be signed as version {number}')
+        await self._receiver.verify(signed, is_check=False)
+        source = evolve(source, rollback_of=str(request.fallback_to))
+        arguments = self._config(), self._node().node_id, self._bundles.history(), source
+        data = await self._bundles.on_disk(draft_fallback, *arguments, signed.body)
+        await self._bundles.on_disk(self._bundles.store.keep, version_of(signed), data)
+        return Fallback.of(request.fallback_to, signed)
+
+    async def why_not_back(self, fallback: Statement) -> str:
+        """On the leader, return why a rollback to `fallback` would be refused now, or "".
+
+        A standby that finds the files invalid keeps its own, which harms nobody.
+        """
+        answers = await self._ask_all(ReviewFallback(fallback))
+        own = answers.get(self._node().node_id)
+        if isinstance(own, NefiaError):
+            return f"a rollback would be refused: {own.message}"
+        changes = {name: each.lines for name, each in _with_files(answers).items()}
+        try:
+            _require_no_doubts(changes)
+            _require_nothing_undone(changes)
+        except Conflict as refusal:
+            return f"a rollback would need --force: {refusal.message}"
+        return ""
 
     async def run(self) -> None:
         """Finish a confirmed push that a crash or an error has interrupted, until cancelled."""
@@ -232,11 +280,13 @@ class Sender:
         if (pending := await self._bundles.on_disk(self._bundles.store.pending)) is None:
             return True
         try:
-            statement = decode_statement(pending.decode(errors="replace"))
+            command = decode_submission(pending.decode(errors="replace"))
+            statement = command.statement
             is_needed = statement.version >= self._statements.next_version(KIND)
             age_seconds = self._outside.utc().timestamp() - statement.signed_s
             if is_needed and abs(age_seconds) < RESUME_SECONDS:
-                await self._store_and_commit(statement)
+                trial = command if isinstance(command, BeginTrial) else BeginTrial.of(statement)
+                await self._store_and_commit(trial)
         except (*TRANSIENT, NewerFormat):  # The feature level is unknown until there is a leader.
             return False
         except NefiaError as error:
@@ -244,33 +294,49 @@ class Sender:
         await self._set_pending(None)
         return True
 
-    async def _set_pending(self, statement: Statement | None) -> None:
-        if statement is not None:
-            await self._bundles.on_disk(
-                self._bundles.store.set_pending, encode_statement(statement).encode()
-            )
+    async def _set_pending(self, trial: BeginTrial | None) -> None:
+        if trial is not None:
+            content = encode_submission(trial).encode()
+            await self._bundles.on_disk(self._bundles.store.set_pending, content)
             return
         with suppress(NefiaError):  # It expires by itself.
             await self._bundles.on_disk(self._bundles.store.set_pending, None)
 
-    async def _store_and_commit(self, statement: Statement) -> None:
-        answers = await self._ask_all(Store(statement))
+    async def _store_and_commit(self, trial: BeginTrial) -> Pushed:
+        """Return the result of the push, as far as it is known before the installations."""
+        stored = await self._store(trial.statement, self._node().configuration.ids)
+        if trial.fallback:  # A witness could submit the signature if this push failed.
+            await self._store(trial.fallback.after(trial.version), stored)
+        _log.info("push_stored", version=trial.version, members=[*stored])
+        # A server may have loaded something else than the version in force, or have a new image.
+        changed = {*trial.services, *(name for each in stored.values() for name in each.lines)}
+        trial = replace(trial, services=tuple(sorted(changed))[:MAX_TRIED_SERVICES])
+        is_tried = self._node().replica.feature_level >= TRIALS_LEVEL
+        await self._commit(trial if is_tried else PutStatement.of(trial.statement))
+        return Pushed(trial.version, [], {}, services=[*trial.services], is_tried=is_tried)
+
+    async def _store(self, statement: Statement, members: Container[str]) -> dict[str, Answer]:
+        """Have enough servers store a bundle, and return their answers. Raises NefiaError."""
+        others = {name for name in self._node().configuration.ids if name not in members}
+        answers = await self._ask_all(Store(statement), but=others)
         if conflict := next((it for it in answers.values() if isinstance(it, Conflict)), None):
             raise conflict
         self._require_majority(answers)
-        _log.info("push_stored", version=statement.version, members=[*_with_files(answers)])
+        return _with_files(answers)
+
+    async def _commit(self, command: BeginTrial | PutStatement) -> None:
         deadline = self._outside.clock.now() + STEP_SECONDS
         while True:
             try:
-                await self._statements.submit(statement)  # Repeating it is harmless.
+                await self._statements.submit(command)  # Repeating it is harmless.
             except TRANSIENT as error:
                 if self._outside.clock.now() >= deadline:
                     raise OutcomeUnknown(
-                        f"version {statement.version} is not committed yet: {error.message}",
+                        f"version {command.version} is not committed yet: {error.message}",
                     ) from None
                 await self._outside.sleep(RETRY_SECONDS)
             else:
-                _log.info("push_committed", version=statement.version)
+                _log.info("push_committed", version=command.version)
                 return
 
     async def _require_ready(self) -> None:

@@ -9,16 +9,20 @@ from __future__ import annotations
 
 from base64 import b64decode, b64encode
 from collections.abc import Iterable
+from typing import TypeAlias
 
 import msgspec
 
 from nefia.base.errors import InvalidArgument
-from nefia.state.commands import PutStatement
+from nefia.state.commands import BeginTrial, PutStatement
 from nefia.state.records import Outcome, Refusal, Statement, TimeOutcome
 from nefia.state.tables import Table
 
 MAX_VERSION_STEP = 1_000_000
 """Without this limit, one forged statement could use up all versions for good."""
+
+Submission: TypeAlias = PutStatement | BeginTrial
+"""A command that brings a statement into the log."""
 
 
 class StatementTable(Table[str, Statement]):
@@ -44,16 +48,26 @@ class StatementTable(Table[str, Statement]):
         return [self.records[kind] for kind in sorted(self.records)]
 
 
+def encode_submission(command: Submission) -> str:
+    """Return the command as text, for an admin request or a file."""
+    return b64encode(msgspec.msgpack.encode(command)).decode()
+
+
+def decode_submission(text: str) -> Submission:
+    """Undo `encode_submission`. Raises InvalidArgument and TooLarge."""
+    try:
+        data = b64decode(text, validate=True)
+        command: Submission = msgspec.msgpack.decode(data, type=Submission)
+    except (msgspec.MsgspecError, ValueError) as error:
+        raise InvalidArgument(f"this is not a signed statement: {error}") from None
+    command.check()
+    return command
+
+
 def encode_statement(statement: Statement) -> str:
-    """Return a statement as text, for an admin request or a file."""
-    return b64encode(msgspec.msgpack.encode(PutStatement.of(statement))).decode()
+    return encode_submission(PutStatement.of(statement))
 
 
 def decode_statement(text: str) -> Statement:
     """Undo `encode_statement`. Raises InvalidArgument and TooLarge."""
-    try:
-        command = msgspec.msgpack.decode(b64decode(text, validate=True), type=PutStatement)
-    except (msgspec.MsgspecError, ValueError) as error:
-        raise InvalidArgument(f"this is not a signed statement: {error}") from None
-    command.check()
-    return command.statement
+    return decode_submission(text).statement

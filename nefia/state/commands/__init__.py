@@ -31,6 +31,7 @@ from nefia.state.commands.secrets import *  # noqa: F403
 from nefia.state.commands.sessions import *  # noqa: F403
 from nefia.state.commands.tasks import *  # noqa: F403
 from nefia.state.commands.together import *  # noqa: F403
+from nefia.state.commands.trials import *  # noqa: F403
 from nefia.state.commands.tunnels import *  # noqa: F403
 from nefia.state.levels import has_grown
 

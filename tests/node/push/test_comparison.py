@@ -13,7 +13,7 @@ pytestmark = pytest.mark.slow
 
 
 async def test_a_file_that_differs_on_one_server_is_named(three, monkeypatch):
-    def digests(plan, services, data, salt, are_all_new):
+    def digests(plan, services, data, salt):
         is_edited = plan.directory == three.directory("n3")
         return {"/opt/same.py": salt.hex(), "/opt/my app.py": "new" if is_edited else "old"}
 

@@ -40,7 +40,7 @@ async def test_a_follower_pushes_to_all_without_a_failover(three):
     ]
     assert three.script("n3") == "first"
     pushed = await three.send("n2", three.signed("n2", checked.version))
-    assert pushed == Pushed(1, ["n1", "n2", "n3"], {})
+    assert pushed == Pushed(1, ["n1", "n2", "n3"], {}, services=["job"], is_tried=True)
     for name in three.up:
         assert three.script(name) == "second"
         assert f"# This is {name}." in (three.directory(name) / "nefia.yaml").read_text()
@@ -103,7 +103,7 @@ async def test_the_leader_is_killed_at_each_step(three, monkeypatch, pusher, eve
 
     async def noted(self, statement):
         Log().info("pending")
-        await store_and_commit(self, statement)
+        return await store_and_commit(self, statement)
 
     monkeypatch.setattr(sender.Sender, "_store_and_commit", noted)
     for module in (sender, receiver):

@@ -1,0 +1,53 @@
+"""The remarks about a pushed version that has failed its trial."""
+
+from __future__ import annotations
+
+from nefia.api.remarks.remark import Fault, Notice
+
+
+class VersionFailed(Fault, tag="version_failed"):
+    """The newest version has failed its trial, and the cluster could not go back without harm."""
+
+    headline = "version {version} of the configuration has failed, and stays in force"
+    says = "version {version} has failed, and stays in force since {stays_because}: {error}"
+    advice = "correct it and run nefia config push, or run nefia config rollback"
+    remedy = (
+        "Correct the services, and run `nefia config push`. A push without a change tries the "
+        "same files again. If the earlier version can still work, run `nefia config rollback`."
+    )
+    scope = "cluster"
+    is_replicated = True
+    subject_fields = ("version",)
+    lasts_seconds = 0.0
+    version: int
+    """The version that has failed."""
+    error: str
+    stays_because: str
+    """Why the cluster has not gone back to the last good version."""
+
+
+class VersionReverted(Notice, tag="version_reverted"):
+    """A pushed version has failed its trial, and the cluster has gone back to the last good one.
+
+    It lasts until the next push.
+    """
+
+    headline = "version {version} of the configuration has failed, and was rolled back"
+    says = "version {version} has failed, so the files of version {to} are in force again: {error}"
+    remedy = (
+        "Correct the failed version, and push again. `nefia config diff` shows its changes, if you "
+        "give it both versions."
+    )
+    alerts = True
+    scope = "cluster"
+    is_replicated = True
+    subject_fields = ("version",)
+    lasts_seconds = 0.0
+    version: int
+    """The version that has failed."""
+    to: int
+    """The last good version."""
+    error: str
+
+    def has_lapsed(self, age_seconds: float) -> bool:
+        return True

@@ -1,0 +1,64 @@
+"""Works out which services a version changes, since its trial is about those alone."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any, Self
+
+import msgspec
+from attrs import evolve, frozen
+
+from nefia.config.files.sets import is_within
+from nefia.config.files.users import files_used_by
+from nefia.config.loader import services_in_text
+from nefia.config.parsing.services_block import same
+from nefia.config.push.bundle import digest_of
+from nefia.config.push.plan import PushPlan
+from nefia.config.schema.services import ServiceConfig
+from nefia.config.schema.top_level import Config
+from nefia.config.service_files import files_in_keys, named_paths
+
+
+@frozen
+class Outline:
+    """The services of a plan and the digests of their files, which is small enough to keep."""
+
+    sections: dict[str, Any]
+    """The settings of each service, by its name."""
+    files: dict[str, bytes]
+    entries: dict[str, bytes]
+    """Those of `files:`. Only they can be deleted by a push."""
+
+    @classmethod
+    def of(cls, plan: PushPlan) -> Self:
+        sections = {str(it.get("name")): it for it in plan.services() if isinstance(it, dict)}
+        files = {str(path): digest_of(file.content) for path, file in plan.files.items()}
+        entries = {
+            path: digest_of(msgspec.msgpack.encode(entry))
+            for each in plan.file_sets
+            for path, entry in each.entries.items()
+        }
+        return cls(sections, files, entries)
+
+    def changed_by(self, config: Config, plan: PushPlan) -> set[str]:
+        """Return the services that `plan` adds, changes or removes. Raises NefiaError."""
+        new = self.of(plan)
+        names = self.sections.keys() | new.sections.keys()
+        changed = {it for it in names if not same(self.sections.get(it), new.sections.get(it))}
+        paths = {path for path, _ in new.files.items() - self.files.items()}
+        paths |= {path for path, _ in new.entries.items() ^ self.entries.items()}
+        services = services_in_text(config, plan.text)
+        for service in services:
+            tops = {*_paths_of(config, plan, service, services)}
+            if any(is_within(path, top) for path in paths for top in tops):
+                changed.add(service.name)
+        return changed
+
+
+def _paths_of(
+    config: Config, plan: PushPlan, service: ServiceConfig, services: Sequence[ServiceConfig]
+) -> Iterator[str]:
+    yield from map(str, files_in_keys([service]))
+    yield from map(str, named_paths(evolve(config, services=(service,))))
+    yield from files_used_by(service, services)
+    yield from (path for it in plan.file_sets if it.service == service.name for path in it.paths)

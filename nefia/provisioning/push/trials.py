@@ -1,0 +1,204 @@
+"""Carries out the trial of a pushed version on the leader, and goes back if that fails.
+
+The trial is in the replicated state (`state.cluster.trials`), so it needs no command to wait for
+it, and the next leader takes it over. `judge` has the rule for the verdict.
+
+Going back is a rollback that the operator has signed beforehand. It must do no harm. The command
+has signed none if a secret differs (`config.push.fallback`). What can only be known later is
+checked here: whether a `before_start` has begun, and whether a rollback would need `--force` now.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+
+import structlog
+import trio
+
+from nefia.admin.actions.action import performs
+from nefia.api.pushes import ConfigTrials, Trials, VersionTrial
+from nefia.api.remarks import Remark
+from nefia.api.remarks.trials import VersionFailed, VersionReverted
+from nefia.base.errors import NefiaError, ShuttingDown
+from nefia.base.text import listed
+from nefia.config import ServiceConfig
+from nefia.node.node import Node
+from nefia.provisioning.clocks_and_io import Surroundings
+from nefia.provisioning.push.judge import Judge, Verdict
+from nefia.provisioning.push.receiver import Receiver
+from nefia.provisioning.push.sender import Sender
+from nefia.state.cluster.trials import TrialTable
+from nefia.state.commands import EndTrial, NotePreparation
+from nefia.state.records import Refusal, Trial, trial_text
+
+LOOK_SECONDS = 0.1
+"""The pause between two looks at the services. It is shorter than any back-off after a failure."""
+RETRY_SECONDS = 0.2
+
+_log = structlog.get_logger("nefia.push")
+
+
+class TrialKeeper:
+    """One daemon's part in the trials. `node` raises NefiaError while none runs."""
+
+    def __init__(
+        self, outside: Surroundings, node: Callable[[], Node], receiver: Receiver, sender: Sender
+    ) -> None:
+        self._outside = outside
+        self._node = node
+        self._receiver = receiver
+        self._sender = sender
+
+    @property
+    def _table(self) -> TrialTable:
+        return self._node().replica.applier.machine.trials
+
+    # The leader's task.
+
+    async def lead(self) -> None:
+        """Bring each trial to its end, until cancelled."""
+        with suppress(ShuttingDown):
+            while True:
+                trial = await self._next_trial()
+                if verdict := await self._watch(trial):
+                    await self._conclude(trial.version, verdict)
+
+    async def _next_trial(self) -> Trial:
+        replica = self._node().replica
+        has_begun = trio.Event()
+
+        def observe() -> None:  # A task that woke for each entry would slow the writes down.
+            if replica.applier.machine.trials.open:
+                has_begun.set()
+
+        replica.observers.append(observe)
+        try:
+            while (trial := self._table.open) is None:
+                await has_begun.wait()
+                has_begun = trio.Event()
+        finally:
+            replica.observers.remove(observe)
+        return trial
+
+    def _if_open(self, version: int) -> Trial | None:
+        trial = self._table.open
+        return trial if trial and trial.version == version else None
+
+    async def _watch(self, trial: Trial) -> Verdict | None:
+        """Return the verdict, or None if another version has come first."""
+        judge = Judge(trial.services)
+        while self._if_open(trial.version):
+            if verdict := self._look(judge, trial.version):
+                return verdict
+            await self._outside.sleep(LOOK_SECONDS)
+        return None
+
+    def _look(self, judge: Judge, version: int) -> Verdict | None:
+        """Until the services have seen their new files, their status is the former version's."""
+        node = self._node()
+        receiver = self._receiver
+        now = self._outside.clock.now()
+        if receiver.is_installing and not receiver.problem:
+            return judge.wait(now, stalled_by="")
+        if receiver.in_force.number != version or receiver.why_behind():
+            why = receiver.why_not_installed()
+            return judge.wait(now, stalled_by=f"{node.node_id} has not installed it: {why}")
+        if not node.services.has_tenure:
+            return judge.wait(now, stalled_by=f"{node.node_id} leads, but may run no service")
+        return judge.see(node.services.status(), now)
+
+    async def _conclude(self, version: int, verdict: Verdict) -> None:
+        """Commit the verdict. A `before_start` may get ahead of it, so each attempt asks anew."""
+        error = trial_text(verdict.error)
+        while trial := self._if_open(version):
+            stays_because = trial_text(await self._why_it_stays(trial)) if error else ""
+            with suppress(NefiaError):
+                outcome = await self._node().replica.change(EndTrial(version, error, stays_because))
+                if not isinstance(outcome, Refusal):
+                    _log_verdict(version, error, stays_because)
+                    return
+            await self._outside.sleep(RETRY_SECONDS)
+
+    async def _why_it_stays(self, trial: Trial) -> str:
+        """Return why going back from a failed version could do harm, or ""."""
+        if trial.replaces:
+            return f"it is itself the way back from version {trial.replaces}"
+        if trial.fallback is None:
+            return trial.stays_because or "its push has named no version to go back to"
+        if barrier := self._table.barrier(trial.fallback.to):
+            return _in_words(barrier)
+        return await self._sender.why_not_back(trial.fallback.after(trial.version))
+
+    # The start of a service.
+
+    async def clear_for_start(self, service: ServiceConfig) -> str:
+        """Record that an unproven `before_start` is about to run. Return why it must not, or "".
+
+        It may change a database for good. The commit comes first, so that either the cluster goes
+        back or that program runs, and never both.
+        """
+        if not getattr(service, "before_start", ()):
+            return ""
+        try:
+            while not (hold := self._receiver.why_behind()):
+                trial = self._table.current
+                if trial is None or service.name in trial.prepared:
+                    return ""
+                if not self._table.is_unproven(service.name):
+                    return ""
+                try:
+                    await self._node().replica.change(NotePreparation(trial.version, service.name))
+                except NefiaError:
+                    await self._outside.sleep(RETRY_SECONDS)
+        except ShuttingDown as error:
+            return error.message
+        return hold
+
+    # What operators see.
+
+    @performs(ConfigTrials)
+    async def trials(self, request: ConfigTrials) -> Trials:
+        if request.consistency == "linearizable":
+            await self._node().replica.read()
+        return Trials([*map(_shown, self._table.in_order())])
+
+    def remarks(self) -> Iterator[Remark]:
+        with suppress(NefiaError):
+            trial = self._table.current
+            if trial and trial.state == "failed":
+                yield VersionFailed(trial.version, trial.error, trial.stays_because)
+            elif trial and (failed := self._table.records.get(trial.replaces)) and failed.fallback:
+                yield VersionReverted(failed.version, failed.fallback.to, failed.error)
+
+
+def _in_words(barrier: Trial) -> str:
+    if barrier.prepared:
+        return (
+            f"before_start of {listed(barrier.prepared)} has begun with version {barrier.version}, "
+            "and the earlier code may not work with what that has changed"
+        )
+    if barrier.no_revert:
+        return f"version {barrier.version} was pushed with --no-revert"
+    return f"going back would also undo version {barrier.version}, which has passed meanwhile"
+
+
+def _log_verdict(version: int, error: str, stays_because: str) -> None:
+    if not error:
+        _log.info("version_good", version=version)
+    elif stays_because:
+        _log.error("version_failed", version=version, error=error, stays_because=stays_because)
+    else:
+        _log.warning("version_reverted", version=version, error=error)
+
+
+def _shown(trial: Trial) -> VersionTrial:
+    has_gone_back = trial.state == "failed" and not trial.stays_because
+    return VersionTrial(
+        version=trial.version,
+        state=trial.state,
+        services=[*trial.services],
+        error=trial.error,
+        stays_because=trial.stays_because if trial.state == "failed" else "",
+        reverted_to=trial.fallback.to if trial.fallback and has_gone_back else None,
+    )

@@ -1,0 +1,77 @@
+"""Commands about the trial of a pushed version (`state.cluster.trials`)."""
+
+from __future__ import annotations
+
+from nefia.state.commands.command import Command
+from nefia.state.records import Fallback, Statement, Trial
+
+
+class BeginTrial(Command, frozen=True, tag=140):
+    """Stores the statement of a push, and puts its version on trial.
+
+    The fields are those of `Statement` and `Trial`.
+    """
+
+    action = "begin_trial"
+    level = 12
+
+    version: int
+    signed_s: int
+    digest: bytes
+    signature: bytes
+    services: tuple[str, ...] = ()
+    fallback: Fallback | None = None
+    stays_because: str = ""
+    no_revert: bool = False
+
+    @classmethod
+    def of(cls, signed: Statement) -> BeginTrial:
+        return cls(signed.version, signed.signed_s, signed.body, signed.signature)
+
+    @property
+    def statement(self) -> Statement:
+        return Statement("config", self.version, self.signed_s, self.digest, self.signature)
+
+    @property
+    def trial(self) -> Trial:
+        return Trial(
+            self.version,
+            self.services,
+            fallback=self.fallback,
+            stays_because=self.stays_because,
+            no_revert=self.no_revert,
+        )
+
+    def check(self) -> None:
+        self.statement.check()
+        self.trial.check()
+
+
+class NotePreparation(Command, frozen=True, tag=141):
+    """Records that the `before_start` of a service is about to run with the files of `version`."""
+
+    action = "note_preparation"
+    level = 12
+
+    version: int
+    service: str
+
+    def check(self) -> None:
+        Trial(self.version, (self.service,)).check()
+
+
+class EndTrial(Command, frozen=True, tag=142):
+    """Records the leader's verdict. Without an `error`, the version is good.
+
+    With an `error` and without `stays_because`, the fallback becomes the newest version.
+    """
+
+    action = "end_trial"
+    level = 12
+
+    version: int
+    error: str = ""
+    stays_because: str = ""
+
+    def check(self) -> None:
+        Trial(self.version, (), error=self.error, stays_because=self.stays_because).check()

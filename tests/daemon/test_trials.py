@@ -1,0 +1,236 @@
+"""A pushed version is on trial until it works, and a bad one undoes itself where that is safe."""
+
+import json
+import os
+
+import pytest
+import trio
+
+from nefia.api.history import ConditionBegan
+from nefia.base.errors import EXIT_REVERTED
+from nefia.base.feature_levels import TRIALS_LEVEL
+from nefia.node.replication.replica import Replica
+from nefia.provisioning.push.trials import TrialKeeper
+from nefia.state.cluster.events import decode_detail
+from nefia.state.cluster.statements import encode_statement
+from tests.daemon.deploying import BAD, deployments
+from tests.node.conftest import _few_logs  # noqa: F401 - logs would mix with the commands' output
+from tests.tiers import mostly_for_release
+from tests.tls.cluster import error_of, soon
+
+pytestmark = [
+    pytest.mark.simulated,
+    pytest.mark.skipif(os.geteuid() != 0, reason="only root may push"),
+    pytest.mark.slow,
+]
+FIRST = {"dns": "good 1", "web": "good 1"}
+PREPARED = {"before_start": ["/bin/true"]}
+
+
+def alerts(member):
+    events = member.node.machine.history(1000)
+    what = (decode_detail(each.kind, each.node_id, each.detail) for each in events)
+    return [it.condition.code for it in what if isinstance(it, ConditionBegan) and it.alerts]
+
+
+def is_on_trial(member, version):
+    trial = member.node.machine.trials.open
+    return trial is not None and trial.version == version
+
+
+async def interrupted(site, member, script):
+    """Push version 2, and press Ctrl-C once it is on trial."""
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(site.deploy, member, script)
+        await soon(lambda: is_on_trial(member, 2))
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("behaviour", mostly_for_release(BAD, landing=1))
+async def test_a_bad_version_undoes_itself_and_harms_no_other_service(behaviour):
+    async with deployments(web={"on_failure": "yield"}) as site:
+        leader, standby, _ = site.members
+        failed = await site.deploy(standby, f"{behaviour} 2")
+        assert failed.exit_code == EXIT_REVERTED
+        assert "nefia config diff 1 2" in failed.output
+        assert site.serving() == FIRST
+        assert await site.results(standby) == {1: "good", 2: "failed", 3: "good"}
+        assert [life.service for life in site.lives.lives].count("dns") == 1
+        assert alerts(leader) == ["version_reverted"]
+        assert "version_failed" not in site.codes(leader)
+
+
+async def test_a_repeated_push_fails_again_but_a_deployment_of_the_good_files_does_not():
+    async with deployments() as site:
+        standby = site.members[1]
+        assert (await site.deploy(standby, "exits 2")).exit_code == EXIT_REVERTED
+        repeated = await site.config(standby, "push", "--yes")
+        assert repeated.exit_code == EXIT_REVERTED
+        assert "exits 2" in repeated.stderr
+        assert (await site.deploy(standby, "good 1")).exit_code == 0
+        assert max(await site.results(standby)) == 3
+
+
+@pytest.mark.release
+async def test_a_repeated_push_waits_for_the_trial_that_the_first_has_begun():
+    async with deployments() as site:
+        standby = site.members[1]
+        await interrupted(site, standby, "hangs 2")
+        assert (await site.results(standby))[2] == "on_trial"
+        assert (await site.config(standby, "push", "--yes")).exit_code == EXIT_REVERTED
+        assert site.serving() == FIRST
+
+
+async def test_the_trial_outlasts_the_command_and_a_failover():
+    async with deployments() as site:
+        leader, standby, _ = site.members
+        await interrupted(site, standby, "crashes 2")
+        await leader.kill()
+        await soon(lambda: standby.node.machine.trials.current.version == 3)
+        await soon(lambda: site.serving() == FIRST)
+        await site.start(leader)
+        await soon(lambda: (leader.directory / "web.sh").read_text().endswith("good 1"))
+
+
+@pytest.mark.release
+async def test_the_command_waits_through_a_failover_for_a_slow_start():
+    async with deployments() as site, trio.open_nursery() as nursery:
+        leader, standby, _ = site.members
+
+        async def fail_over():
+            await soon(lambda: is_on_trial(leader, 2))
+            await trio.sleep(15)
+            await leader.kill()
+
+        nursery.start_soon(fail_over)
+        pushed = await site.deploy(standby, "slow 2")
+        assert pushed.exit_code == 0, pushed.output
+        assert site.serving()["web"] == "slow 2"
+
+
+async def test_after_two_bad_pushes_that_stay_a_rollback_takes_the_last_good_version():
+    async with deployments(web={"on_failure": "retry"}) as site:
+        leader, standby, _ = site.members
+        failed = await site.deploy(standby, "exits 2", "--no-revert")
+        assert failed.exit_code == 1
+        assert "--no-revert" in failed.stderr
+        await soon(lambda: "version_failed" in alerts(leader))
+        await soon(lambda: "version_failed" in site.codes(standby))
+
+        failed = await site.deploy(standby, "exits 3")
+        assert "version 2 was pushed with --no-revert" in failed.stderr
+        assert (await site.config(standby, "push", "--yes")).exit_code == 1
+
+        assert (await site.config(standby, "rollback", "--yes")).exit_code == 0
+        assert site.serving() == FIRST
+        assert [*(await site.results(standby)).values()] == ["good", *["failed"] * 3, "good"]
+        assert "version_failed" not in site.codes(leader)
+
+
+@pytest.mark.release
+async def test_a_repeated_push_passes_once_the_cause_is_gone():
+    async with deployments(web={"on_failure": "retry"}) as site:
+        standby = site.members[1]
+        site.broken.add("web")
+        failed = await site.deploy(standby, "good 2")
+        assert "has failed too" in failed.stderr
+        assert "version_failed" in site.codes(site.members[0])
+        site.broken.clear()
+        assert (await site.config(standby, "push", "--yes")).exit_code == 1, "it is not version 2"
+        assert (await site.deploy(standby, "good 1")).exit_code == 0
+        assert site.serving() == FIRST
+
+
+@pytest.mark.release
+async def test_no_secret_comes_back():
+    async with deployments(web={"env": {"TOKEN": "leaked"}, "on_failure": "retry"}) as site:
+        standby = site.members[1]
+        failed = await site.deploy(standby, "exits 2", env={"TOKEN": "new"})
+        assert "env of web" in failed.stderr
+        assert await site.results(standby) == {1: "good", 2: "failed"}
+
+
+@pytest.mark.parametrize("is_recorded", mostly_for_release([True, False], landing=1))
+async def test_old_code_never_follows_a_new_before_start(monkeypatch, is_recorded):
+    async def at_once(*_):
+        return ""
+
+    if not is_recorded:
+        monkeypatch.setattr(TrialKeeper, "clear_for_start", at_once)
+    async with deployments(web=PREPARED | {"on_failure": "retry"}) as site:
+        failed = await site.deploy(site.members[1], "exits 2")
+        assert ("before_start of web" in failed.stderr) is is_recorded
+        assert (site.prepared[-1] == "exits 2") is is_recorded
+
+
+@pytest.mark.release
+async def test_a_before_start_that_has_not_begun_keeps_nothing_from_going_back():
+    async with deployments(web=PREPARED | {"requires": ["dns"]}) as site:
+        standby = site.members[1]
+        site.edit(standby, "web", "good 2")
+        assert (await site.deploy(standby, "exits 2", name="dns")).exit_code == EXIT_REVERTED
+        assert site.serving() == FIRST
+        assert "good 2" not in site.prepared
+
+
+@pytest.mark.release
+async def test_going_back_deletes_nothing_that_the_failed_version_has_stored():
+    async with deployments() as site:
+        leader, standby, _ = site.members
+        (standby.directory / "app").mkdir(mode=0o755)
+        (standby.directory / "app/code").write_text("1")
+        listed = {"files": [str(standby.directory / "app")], "on_failure": "retry"}
+        assert (await site.deploy(standby, "good 2", **listed)).exit_code == 0
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(site.deploy, standby, "crashes 3")
+            await soon(lambda: site.serving().get("web") == "crashes 3")
+            (leader.directory / "app/upload").write_text("an order")
+        assert "app/upload" in leader.node.machine.trials.current.stays_because
+        assert (leader.directory / "app/upload").exists()
+
+
+@pytest.mark.release
+async def test_a_service_that_was_failing_already_fails_no_trial_of_another():
+    async with deployments(web={"on_failure": "retry"}) as site:
+        leader, standby, _ = site.members
+        site.broken.add("web")
+        site.guards[leader.id].services[-1].fail()
+        await trio.sleep(5)
+        assert (await site.deploy(standby, "good 2", name="dns")).exit_code == 0
+        assert site.serving() == {"dns": "good 2"}
+
+
+@pytest.mark.release
+async def test_a_push_during_a_trial_takes_over_its_services():
+    async with deployments() as site:
+        standby = site.members[1]
+        await interrupted(site, standby, "hangs 2")
+        await trio.sleep(1)
+        assert (await site.deploy(standby, "good 3", name="dns")).exit_code == EXIT_REVERTED
+        assert site.serving() == FIRST
+        assert await site.results(standby) == {1: "good", 2: "superseded", 3: "failed", 4: "good"}
+
+
+@pytest.mark.release
+async def test_beside_an_older_member_a_push_is_judged_but_does_not_go_back(monkeypatch):
+    async with deployments(web={"on_failure": "retry"}) as site:
+        standby = site.members[1]
+        monkeypatch.setattr(Replica, "feature_level", TRIALS_LEVEL - 1)
+        failed = await site.deploy(standby, "crashes 2")
+        assert failed.exit_code == 1
+        assert "crashes 2" in failed.stderr
+        assert [*standby.node.machine.trials.records] == [1]
+        assert (await site.config(standby, "rollback", "--yes")).exit_code == 0
+        assert site.serving() == FIRST
+
+
+@pytest.mark.release
+async def test_no_member_can_put_the_fallback_of_a_good_version_into_force():
+    async with deployments() as site:
+        leader, standby, _ = site.members
+        assert (await site.deploy(standby, "good 2")).exit_code == 0
+        unused = encode_statement(leader.node.machine.trials.current.fallback.after(2))
+        assert (await error_of(leader.ask("put_statement", statement=unused))).code == "conflict"
+        pushed = await site.deploy(standby, "good 3", "-o", "json")
+        assert json.loads(pushed.stdout)["version"] == 3

@@ -1,0 +1,113 @@
+"""Good and bad pushes and rollbacks, while servers crash and are cut off.
+
+The cluster ends on a good version, or on a failed one with its fault. A command that exits with 0
+has a version that serves.
+"""
+
+import os
+from itertools import count
+from random import Random
+
+import pytest
+import trio
+
+from nefia.base.errors import EXIT_REVERTED
+from tests.daemon.deploying import BAD, SHEBANG, deployments
+from tests.node.conftest import _few_logs  # noqa: F401 - logs would mix with the commands' output
+
+pytestmark = [
+    pytest.mark.simulated,
+    pytest.mark.skipif(os.geteuid() != 0, reason="only root may push"),
+    pytest.mark.release,
+]
+SEEDS = range(6)
+COMMANDS = 8
+NAMES = ("dns", "web")
+SETTLE_SECONDS = 600
+
+
+async def disturb(site, random, is_over):
+    """Crash or cut off one server at a time, most often the leader."""
+    while not is_over.is_set():
+        await trio.sleep(random.uniform(0, 30))
+        leaders = [each for each in site.running if each.node.leads]
+        member = random.choice([*site.members, *leaders * 3])
+        if random.random() < 0.5:
+            await member.kill()
+            await trio.sleep(random.uniform(0, 15))
+            await site.start(member)
+        else:
+            site.isolate(member)
+            await trio.sleep(random.uniform(0, 15))
+            site.network.heal()
+
+
+def scripts_on(member):
+    files = {name: member.directory / f"{name}.sh" for name in NAMES}
+    return {name: path.read_text().removeprefix(SHEBANG) for name, path in files.items()}
+
+
+def is_bad(script):
+    return script.split()[0] in BAD
+
+
+async def command(site, random, number):
+    """Run one command, which may be interrupted. Check what its success has promised."""
+    member = random.choice(site.members)
+    choice = random.random()
+    edited = {}
+    if choice < 0.75:
+        script = f"{random.choice([*BAD, 'good', 'good', 'slow'])} {number}"
+        edited = dict.fromkeys(random.choice([["web"], ["web"], NAMES]), script)
+        for name in edited:
+            site.edit(member, name, script)
+    words = ["rollback"] if choice > 0.87 else ["push", *["--no-revert"] * (choice < 0.15)]
+    result = None
+    seconds = random.choice([3, SETTLE_SECONDS, SETTLE_SECONDS])
+    with trio.move_on_after(seconds):
+        result = await site.config(member, *words, "--yes")
+    assert result or seconds < SETTLE_SECONDS, "the command does not end"
+    if result and result.exit_code == EXIT_REVERTED:
+        assert not edited.items() & site.serving().items(), result.output
+    if result and result.exit_code == 0:
+        assert not any(map(is_bad, edited.values())), result.output
+        assert edited.items() <= site.last_runs.items(), result.output
+
+
+def is_settled(site):
+    tables = [each.node.machine.trials for each in site.members]
+    versions = {each.node.status().config_version.node for each in site.members}
+    return not any(each.open for each in tables) and versions == {tables[0].current.version}
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+async def test_the_cluster_ends_on_a_good_version_or_with_a_fault(seed):
+    random = Random(seed)
+    async with deployments() as site:
+        is_over = trio.Event()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(disturb, site, Random(random.random()), is_over)
+            for number in range(2, 2 + COMMANDS):
+                await command(site, random, number)
+                await trio.sleep(random.uniform(0, 5))
+            is_over.set()
+        await trio.sleep(30)  # A pending push may resume.
+        for seconds in count():
+            if is_settled(site):
+                break
+            assert seconds < SETTLE_SECONDS, "a trial does not end"
+            await trio.sleep(1)
+        await trio.sleep(60)
+
+        leader = await site.leader()
+        trials = leader.node.machine.trials
+        if trials.current.state == "failed":
+            assert all("version_failed" in site.codes(each) for each in site.members)
+            return
+        assert trials.current.state == "good"
+        assert "version_failed" not in site.codes(leader)
+        # A refused push leaves its edits on one server, so the version is read from its bundle.
+        scripts = site.scripts_of(leader, trials.current.version)
+        assert not any(is_bad(scripts[name]) for name in trials.current.services)
+        if scripts == scripts_on(leader) and not any(map(is_bad, scripts.values())):
+            assert site.serving().keys() == {*NAMES}
