@@ -74,6 +74,8 @@ class Eligibility:
     """Orders UNFIT voters, except for its `weight`, for which `priority` accounts."""
     lowered_by: str = ""
     """The names of the services whose weighted `can_run` fails."""
+    holds_data: bool = False
+    """It has the directories in the services' `data`, so some services can run only there."""
 
     @property
     def lacks_only_role(self) -> bool:
@@ -86,6 +88,12 @@ class Eligibility:
         failed = self.failed if self.ability is Ability.UNFIT else NONE_FAILED
         return self.ability, -failed.fatal, -failed.obstacles, -failed.can_run
 
+    @property
+    def health(self) -> tuple[int, ...]:
+        """Like `fitness`, but by the present alone: a SUSPECT node equals a FIT one."""
+        ability, *checks = self.fitness
+        return min(ability, Ability.SUSPECT), *checks
+
 
 EligibilityMap: TypeAlias = Mapping[str, Eligibility]
 """Eligibility by node id. A missing voter counts as fully eligible, with the default priority."""
@@ -96,11 +104,11 @@ def rank(node_id: str, eligibility: EligibilityMap) -> tuple[int, ...]:
     """Return a sort key that is larger for a better leader.
 
     It compares, in this order: the ability, with SUSPECT and FIT as equals; the failed checks;
-    whether the configuration has drifted; FIT against SUSPECT; and the priority.
+    whether it holds data; whether the configuration has drifted; FIT against SUSPECT; and the
+    priority.
     """
     known = eligibility.get(node_id, UNKNOWN)
-    ability, *checks = known.fitness
-    return min(ability, Ability.SUSPECT), *checks, not known.drift, ability, known.priority
+    return *known.health, known.holds_data, not known.drift, known.ability, known.priority
 
 
 def best_first(voters: Collection[str], eligibility: EligibilityMap) -> list[str]:

@@ -133,6 +133,7 @@ class ServiceFactory:
         )
         node.conditions.add_source(self._remarks)
         nursery.start_soon(self._health.run)
+        nursery.start_soon(self._data.run)
         if node.may_lead:
             self._publish_service_names()
             self.addresses.on_scan = lambda found: node.member_health.update(attachments=found)

@@ -72,6 +72,8 @@ class Reports:
     def _on_failure_of(self, each: Supervised) -> str:
         if not each.is_vital and each.companion_of is None:
             return RETRY
+        if each.name in self._node.services.pinned_here():
+            return RETRY  # No other node has its data.
         if each.service.config.on_failure:
             return each.service.config.on_failure
         # A task may kill its worker on any node, and a move would interrupt the others' clients.

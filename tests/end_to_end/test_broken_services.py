@@ -4,6 +4,7 @@ import pytest
 
 from tests.lab.hosts import needs_hosts
 from tests.lab.network import VIRTUAL_IP
+from tests.lab.observer import Check
 from tests.lab.services import command, virtual_ip, web_server
 from tests.releases import RELEASES
 from tests.waiting import at_leisure
@@ -51,6 +52,52 @@ def test_a_broken_worker_moves_nothing(site):
 
     assert leader.status()["term"] == term
     assert service(leader, "web")["state"] == "running"
+
+
+def form_with_data(site, *others):
+    """Return the holder of the service `shop`, once all services run there."""
+    (rows := site.directory / "rows").mkdir()
+    site.configure(services=[*others, command("shop", "sleep", "infinity", data=[str(rows)])])
+    site.cluster.form()
+    holder = site.machines[1]
+    holder.ok("data", "accept")
+    assert site.serving() is holder
+    return holder
+
+
+def test_the_address_leaves_a_holder_of_data_that_fails_its_check(site):
+    can_run = ["sh", "-c", f"test ! -e {site.directory}/$NEFIA_NODE_ID.broken"]
+    holder = form_with_data(site, virtual_ip() | {"can_run": can_run}, web_server() | NO_DATA)
+
+    (mark := site.directory / f"{holder.node_id}.broken").touch()
+    at_leisure(lambda: site.leader() is not holder, "the lead leaves the holder")
+    site.add_client(VIRTUAL_IP, port=80)
+    assert service(site.leader(), "shop")["state"] == "waiting"
+
+    site.observer.waive(Check.WRONG_DOWNTIME, because="the client does not use the shop")
+    mark.unlink()
+    assert site.serving() is holder
+
+
+def test_the_services_stay_with_their_data_during_an_upgrade(site):
+    *older, newer = site.machines
+    for machine in older:
+        machine.release = RELEASES[-1]
+    newer.configure(priority=90)
+    holder = form_with_data(site, virtual_ip())
+
+    def cause_of_newer():
+        return (holder.call("members")["members"][2]["cause"] or {}).get("code")
+
+    at_leisure(lambda: cause_of_newer() == "lacks_role", "0.10.0 knows that it lacks the data")
+
+    for machine in older:
+        assert machine.stop() == 0
+        machine.release = None
+        machine.start()
+        machine.wait_ready()
+        assert site.serving() is holder
+    assert site.settle() is holder
 
 
 def test_the_new_defaults_are_no_drift_beside_the_previous_release(site):

@@ -75,6 +75,25 @@ def test_the_lead_never_circulates_and_goes_only_to_ready_voters():
     assert moves > 500
 
 
+def test_the_lead_ends_on_the_holder_of_data_unless_another_voter_is_healthier():
+    random = Random(3)
+    returns = 0
+    for _ in range(2000):
+        drawn = [random_voter(random, name) for name in "abc"]
+        ready = {"is_heard": True, "is_caught_up": True, "obstacle": None, "steady_seconds": 1000}
+        voters = [evolve(it, **ready) for it in drawn]
+        holder = evolve(voters[0], eligibility=evolve(voters[0].eligibility, holds_data=True))
+        voters[0] = holder
+        path = leaders_from(random.choice(voters), voters)
+        assert len({it.node_id for it in path}) == len(path)
+        health = holder.eligibility.health
+        is_healthiest = all(it.eligibility.health <= health for it in voters)
+        if is_healthiest and holder.eligibility.ability.is_eligible:
+            assert path[-1] is holder
+            returns += len(path) > 1
+    assert returns > 500
+
+
 def test_failed_services_never_circulate_and_never_move_to_where_none_of_them_can_run():
     random = Random(2)
 

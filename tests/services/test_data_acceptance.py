@@ -58,6 +58,7 @@ class Node:
             placement=SimpleNamespace(stopped=site.stopped),
             own=SimpleNamespace(services=()),
             report_of=site.nodes.get,
+            notify=lambda: None,
             connected=lambda: set(site.nodes) - site.down,
         )
         self.failing = ()

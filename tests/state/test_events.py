@@ -31,6 +31,7 @@ RELEASED_CAUSES = [
     (c.FailedRecently(), "it has failed recently"),
     (c.DaemonStopping(), "the daemon is stopping"),
     (c.HigherPriority("n2"), "n2 has the higher priority"),
+    (c.HoldsData("n2"), "n2 has the services' data"),
     (c.WriteStalled(), "a disk write has stalled"),
     (c.TenureExpired(), "the guard's lease has expired"),
     (c.BySwitchover(c.Requested()), "switchover"),

@@ -276,6 +276,11 @@ class HigherPriority(Cause, tag="higher_priority"):
     node: Public[str]
 
 
+class HoldsData(Cause, tag="holds_data"):
+    says = "{node} has the services' data"
+    node: Public[str]
+
+
 class PriorityLowered(Cause, tag="priority_lowered"):
     says = "can_run of {services} fails on {node}, which lowers its priority to {priority}"
     node: Public[str]
@@ -427,7 +432,7 @@ class ByResignation(Cause, tag="resignation"):
     cause: AnyCause
 
 
-PLANNED = (Requested, DaemonStopping, IsDrained, HigherPriority, LacksRole)
+PLANNED = (Requested, DaemonStopping, IsDrained, HigherPriority, HoldsData, LacksRole)
 """The causes of the switchovers that an operator has asked for, or has configured."""
 
 CAUSES: dict[str, type[Cause]] = {kind.code(): kind for kind in Cause.__subclasses__()}

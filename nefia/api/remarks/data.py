@@ -26,11 +26,11 @@ class DataElsewhere(DataFault, tag="data_elsewhere"):
     """A service's `data` is on a node that does not lead. The other services run."""
 
     says = "service {service} waits for {holder}, which has its data"
-    advice = "bring {holder} back, or resume it if it is drained"
+    advice = "bring {holder} back, or resume it if it is drained; if it is up, see nefia why"
     remedy = (
-        "Bring that node back, and the services return to it. Only if its data is lost for good, "
-        "restore your backup of the data on another server, and run `nefia data accept "
-        "--accept-loss` there."
+        "Bring that node back or repair it, and the services return to it. Only if its data is "
+        "lost for good, restore your backup of the data on another server, and run `nefia data "
+        "accept --accept-loss` there."
     )
     holder: Public[str]
 

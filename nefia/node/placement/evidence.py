@@ -124,5 +124,7 @@ class Evidence:
 
 def _is_as_good(voter: Eligibility, leader: Eligibility) -> bool:
     """Return whether the voter's present health counts towards its `steady_seconds`."""
+    if voter.holds_data:
+        return voter.health >= leader.health
     is_behind_for_weighted_check = voter.failed.weight > 0 and voter.priority <= leader.priority
     return voter.fitness >= leader.fitness and not is_behind_for_weighted_check

@@ -206,6 +206,8 @@ class LeaderPlacement:
         no_better_there = (move.to.given_up - report.cannot_run) | move.to.cannot_run
         if records.has_yielded or records.to_move - no_better_there:
             return str(causes.ServiceNotWorking())
+        if move.to.eligibility.holds_data:  # The services with data are down until the move.
+            return str(causes.HoldsData(move.to.node_id))
         # A weighted check states a preference, and a missing file hinders only the next start.
         is_grave = report.failed.fatal or any(check.service for check in report.failing)
         here = astuple(evolve(report.failed, weight=0))

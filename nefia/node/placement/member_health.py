@@ -199,6 +199,7 @@ class MemberHealth:
         self.drift_of = drift_of
         """Returns a member's `Eligibility.drift`."""
         self.replica = replica
+        self._data_holder = ""
         self._findings = findings
         self._clock = clock
         self._calls = calls
@@ -231,6 +232,12 @@ class MemberHealth:
             self.refresh()
             self.notify()
             self._wake.set()
+
+    def set_data_holder(self, node_id: str) -> None:
+        """Name the member for which `Eligibility.holds_data` is true, or none with ""."""
+        if node_id != self._data_holder:
+            self._data_holder = node_id
+            self.refresh()
 
     def peer_connected(self, peer: str) -> None:
         """Send the report again, because `peer` may have restarted."""
@@ -440,7 +447,8 @@ class MemberHealth:
             failed = evolve(failed, fatal=failed.fatal + 1)
         drift = self.drift_of(node_id)
         priority = report.weighted_priority
-        return Eligibility(ability, priority, cause, drift, failed, report.lowered_by)
+        holds_data = node_id == self._data_holder
+        return Eligibility(ability, priority, cause, drift, failed, report.lowered_by, holds_data)
 
     def _assess(self, node_id: str, report: HealthReport) -> tuple[Ability, Cause | None]:
         """Return the member's ability and its cause, roles aside. The first case decides."""

@@ -120,8 +120,9 @@ def _candidates(picture: Picture, voters: list[Voter]) -> list[Voter]:
         for voter in voters
         if not voter.obstacle and not _fails_can_run_too(picture.leader, voter)
     ]
-    # A voter with configuration drift would undo a change, so it is the last resort.
-    without_drift = [voter for voter in able if not voter.eligibility.drift]
+    # A voter with configuration drift would undo a change, so it is the last resort. For the
+    # services with data, their holder is the only one.
+    without_drift = [it for it in able if it.eligibility.holds_data or not it.eligibility.drift]
     has_choice = any(voter.eligibility.ability.is_eligible for voter in without_drift)
     if picture.has_trouble and not has_choice:
         return able
@@ -181,6 +182,8 @@ def _cause_of_switchover(leader: Voter, successor: Voter) -> Cause:
     """Return the reason that the history gives for the switchover."""
     own = leader.eligibility
     other = successor.eligibility
+    if other.holds_data and other.health == own.health:
+        return causes.HoldsData(successor.node_id)
     if own.fitness == other.fitness and own.ability is not Ability.SUSPECT:
         if own.failed.weight > other.failed.weight:
             return causes.PriorityLowered(leader.node_id, own.lowered_by, own.priority)
@@ -196,6 +199,39 @@ def _cause_of_switchover(leader: Voter, successor: Voter) -> Cause:
 
 def seconds_until_switchover(picture: Picture, voter: Voter) -> float:
     """Return how long the leader waits before it switches over to `voter`, or NEVER."""
+    if _stays_with_data(picture, voter):
+        return NEVER
+    return min(_wait_for_holder(picture, voter), _wait_by_fitness(picture, voter))
+
+
+def _stays_with_data(picture: Picture, voter: Voter) -> bool:
+    """The leader holds data, so a move stops some services for certain.
+
+    Only a check that the voter passes is worth that, or `on_failure: yield`. A priority is not, and
+    nor is the mere chance that a failed service works elsewhere.
+    """
+    leader = picture.leader.eligibility
+    return (
+        leader.holds_data and not picture.has_yielded and voter.eligibility.health <= leader.health
+    )
+
+
+def _wait_for_holder(picture: Picture, voter: Voter) -> float:
+    """The voter holds data, for which some services wait. A move interrupts all the others.
+
+    So after a planned absence it returns at once, but after a failure it has to prove itself.
+    """
+    holder = voter.eligibility
+    if not holder.holds_data or holder.ability < Ability.UNFIT:
+        return NEVER
+    if holder.health < picture.leader.eligibility.health:
+        return NEVER
+    if not voter.strikes.counted(picture.now_ms):
+        return NOW
+    return _wait_until_steady(voter, _limited_delay(picture, voter))
+
+
+def _wait_by_fitness(picture: Picture, voter: Voter) -> float:
     leader = picture.leader.eligibility
     candidate = voter.eligibility
     if candidate.fitness < leader.fitness:

@@ -1,8 +1,8 @@
 """Keeps a service from starting where its data is not, and the lead on the node that has the data.
 
 The two are separate, since an ineligible leader starts its services too. Safety rests on `examine`
-alone, which precedes each start. The conditions only steer the lead: the holder of `data` has a
-role, as with `can_run_is_role`, and a node that does not see a token is ineligible.
+alone, which precedes each start. The rest only steers the lead: the holder of `data` is preferred
+among equally healthy nodes (`placement.rule`), and a node that does not see a token is ineligible.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from nefia.api.remarks.data import (
 )
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NefiaError
+from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.config import ServiceConfig
 from nefia.config.data_places import Place, has_places, layout_of
 from nefia.config.kinds import kind_of
@@ -70,6 +71,7 @@ class DataKeeper(DataSource):
         self._places = {}
         self._local = {}
         self._refusals = {}
+        self._node.member_health.notify()  # It wakes `run`.
 
     def record_of(self, path: str) -> DataRecord | None:
         return record_of(self._node.machine.service_lease, path)
@@ -125,9 +127,7 @@ class DataKeeper(DataSource):
 
     async def _look_beyond(self, name: str) -> None:
         """Find out what tells whether the service would take over a directory that was left."""
-        for other in [*self._services]:
-            with suppress(NefiaError):  # That service's own start reports it.
-                await self._places_of(other)
+        await self._find_places([*self._services])
         local = self._local  # A reload replaces it.
         if name in self._services and undeclared(self._node.machine.service_lease, self._layout()):
             local[name] = await self.disk.local_directories(self._services[name])
@@ -181,8 +181,11 @@ class DataKeeper(DataSource):
     # Who should lead.
 
     def _holders(self, name: str) -> set[str]:
-        pinned = (each for each in self._places.get(name, ()) if not each.is_shared)
-        records = filter(None, (self.record_of(each.path) for each in pinned))
+        places = self._places.get(name, ())
+        return self._holders_of([each.path for each in places if not each.is_shared])
+
+    def _holders_of(self, paths: list[str]) -> set[str]:
+        records = filter(None, map(self.record_of, paths))
         return {each.holder for each in records if not (each.is_void or each.is_shared)}
 
     def _other_holder(self, name: str) -> str:
@@ -190,6 +193,36 @@ class DataKeeper(DataSource):
 
     def pinned_here(self) -> list[str]:
         return [name for name in self._services if self._node.node_id in self._holders(name)]
+
+    async def run(self) -> None:
+        """Tell the placement which member holds the data, until cancelled."""
+        health = self._node.member_health
+        while True:
+            changed = health.changed
+            holder = await self._find_holder()
+            health.set_data_holder(holder if self._is_preference_known else "")
+            await changed.wait()
+
+    async def _find_holder(self) -> str:
+        if self._node.may_lead:
+            pinned = [name for name, each in self._services.items() if each.declared.data]
+            await self._find_places(pinned)
+            return min((each for name in pinned for each in self._holders(name)), default="")
+        # A witness has no services, but may have to choose the next leader.
+        uses = uses_of(self._node.machine.service_lease)
+        services = self._node.member_health.placement.services
+        paths = [path for name in services for path in uses.get(name, ())]
+        return min(self._holders_of(paths), default="")
+
+    @property
+    def _is_preference_known(self) -> bool:
+        """A leader of 0.10.0 goes to the holder only because all other nodes lack its role."""
+        return self._node.replica.feature_level >= TRIALS_LEVEL
+
+    async def _find_places(self, names: list[str]) -> None:
+        for name in names:
+            with suppress(NefiaError):  # `_why_missing` and the service's start report that.
+                await self._places_of(name)
 
     def conditions(self, services: Sequence[ServiceConfig]) -> Iterator[Condition]:
         if pinned := [each.name for each in services if each.declared.data]:
@@ -203,9 +236,10 @@ class DataKeeper(DataSource):
             may_be_mounted = may_be_mounted or kind_of(each).may_mount
 
     async def _why_no_holder(self, pinned: list[str]) -> str:
+        if self._is_preference_known:
+            return ""
+        await self._find_places(pinned)
         for name in pinned:
-            with suppress(NefiaError):  # `_why_missing` reports that.
-                await self._places_of(name)
             if holder := self._other_holder(name):
                 return f"the data of {name} is on {holder}"
         return ""

@@ -1,0 +1,161 @@
+"""Holding data is a preference among healthy nodes, and the other services still fail over."""
+
+from unittest.mock import patch
+
+import pytest
+import trio
+from attrs import evolve
+
+from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
+from nefia.raft.leader_preference import best_first
+from nefia.services.checks.health import Health
+from tests.node.data_site import NAMES, PLAIN, ROWS, SHOP, DataSite
+from tests.node.simulated import at_once
+
+pytestmark = pytest.mark.slow
+
+ON_HOLDER = {"shop": "n1", "plain": "n1"}
+CHECKED = evolve(PLAIN, can_run=("true",), check_interval=0.5, can_run_failures=1)
+YIELDING = evolve(PLAIN, on_failure="yield")
+
+
+@pytest.fixture(autouse=True)
+def _no_threads():
+    with patch("trio.to_thread.run_sync", at_once):
+        yield
+
+
+@pytest.fixture
+def failing(monkeypatch):
+    """The nodes on which `can_run` fails."""
+    nodes = set()
+
+    async def can_run(health, config):
+        return "it could not run" if health._node_id in nodes else ""
+
+    monkeypatch.setattr(Health, "can_run", can_run)
+    return nodes
+
+
+async def pinned(nursery, *services, features=None):
+    """Return a site whose services run on n1, which has the data."""
+    site = DataSite(nursery, *services)
+    if features:
+        site.settings = evolve(site.settings, features=features)
+    await site.form(*NAMES)
+    await site.accept("n1", ROWS)
+    await site.until(lambda: site.running() == ON_HOLDER)
+    await trio.sleep(1.5)
+    return site
+
+
+def break_service(site, node, name):
+    [stub] = [each for each in site.guards[node].services if each.config.name == name]
+    stub.broken = "it cannot"
+    stub.fail()
+
+
+def has_left(site, *nodes):
+    running = site.running()
+    return [*running] == ["plain"] and running["plain"] not in nodes
+
+
+def moves(site):
+    return len(site.leaderships) - 1
+
+
+async def test_the_others_leave_a_holder_that_fails_a_check_and_return_later(nursery, failing):
+    site = await pinned(nursery, SHOP, CHECKED)
+    failing.add("n1")
+    await site.until(lambda: has_left(site, "n1"), 5)
+
+    failing.clear()
+    await trio.sleep(10)
+    assert has_left(site, "n1")
+    await site.until(lambda: site.running() == ON_HOLDER, 10)
+    assert site.violations == []
+
+
+async def test_a_check_that_fails_everywhere_leaves_the_services_on_the_holder(nursery, failing):
+    site = await pinned(nursery, SHOP, CHECKED)
+    failing.update(NAMES)
+    await trio.sleep(4)
+    assert (site.running(), moves(site)) == (ON_HOLDER, 0)
+
+
+async def test_yield_leaves_the_holder(nursery):
+    site = await pinned(nursery, SHOP, YIELDING)
+    break_service(site, "n1", "plain")
+    await site.until(lambda: has_left(site, "n1"), 5)
+
+
+@pytest.mark.parametrize("service", [PLAIN, YIELDING], ids=["auto", "yield"])
+async def test_a_failure_moves_the_others_while_the_holder_is_away(nursery, service):
+    site = await pinned(nursery, SHOP, service)
+    await site.ask("n1", "drain", id="n1", force=True)
+    await site.until(lambda: has_left(site, "n1"))
+    first = site.leader
+    break_service(site, first, "plain")
+    await site.until(lambda: has_left(site, "n1", first), 5)
+
+
+@pytest.mark.parametrize(
+    ("services", "broken"),
+    [((SHOP, PLAIN), "plain"), ((evolve(SHOP, on_failure="yield"), PLAIN), "shop")],
+    ids=["auto", "the service with the data"],
+)
+async def test_these_failures_do_not_leave_the_holder(nursery, services, broken):
+    site = await pinned(nursery, *services)
+    break_service(site, "n1", broken)
+    await trio.sleep(5)
+    assert site.up["n1"].node.services.view(broken).failures > 3
+    assert moves(site) == 0
+
+
+@pytest.mark.release
+async def test_a_higher_priority_does_not_take_the_services_from_their_data(nursery):
+    site = await pinned(nursery, SHOP, PLAIN)
+    site.up["n2"].node.member_health.update(priority=90)
+    await trio.sleep(20)
+    assert moves(site) == 0
+
+
+@pytest.mark.release
+async def test_a_flapping_holder_interrupts_the_others_once(nursery):
+    site = await pinned(nursery, SHOP, PLAIN)
+    for _ in range(5):
+        site.isolate("n1")
+        await trio.sleep(3)
+        site.heal()
+        await trio.sleep(4)
+    assert [life.service for life in site.lives.lives].count("plain") == 2
+
+    await site.ask(site.leader, "transfer_leader", to="n1")
+    await site.until(lambda: site.running() == ON_HOLDER, 3)
+
+
+async def test_a_holder_returns_at_once_from_a_drain(nursery):
+    site = await pinned(nursery, SHOP, PLAIN)
+    await site.ask("n1", "drain", id="n1", force=True)
+    await site.until(lambda: has_left(site, "n1"))
+    await site.ask(site.leader, "resume", id="n1")
+    await site.until(lambda: site.running() == ON_HOLDER, 3)
+
+
+@pytest.mark.parametrize("features", [SAFE_DEFAULTS_LEVEL, None])
+async def test_only_beside_0_10_0_do_the_other_nodes_count_as_unfit(nursery, features):
+    """A leader of that release knows no other reason to stay with the data."""
+    site = await pinned(nursery, SHOP, PLAIN, features=features)
+    members = (await site.ask("n1", "members"))["members"]
+    others = "unfit" if features else "fit"
+    assert [each["fitness"] for each in members] == ["fit", others, others]
+
+
+async def test_a_witness_knows_the_holder_although_it_has_no_services(nursery):
+    site = DataSite(nursery, SHOP, PLAIN)
+    site.witnesses.add("n3")
+    await site.form(*NAMES)
+    await site.accept("n2", ROWS)
+    await site.until(lambda: site.running() == {"shop": "n2", "plain": "n2"})
+    await trio.sleep(1)
+    assert best_first(NAMES, site.up["n3"].raft.eligibility) == ["n2", "n1", "n3"]
