@@ -162,6 +162,13 @@ or restarts.
 """
 
 _EXIT_CODES = """\
+## Losses
+
+A request that would destroy something for good is refused with `loss_not_accepted`. That error's
+`losses` has the `code`, `message` and `remedy` of each loss. To go on, repeat the request with
+those codes in `accept`. A command asks before it does so, or needs `--yes`. Below feature level 12,
+no loss is refused.
+
 ## Error codes
 
 The command line exits with 0 on success, 1 on failure, 2 for wrong usage or configuration, 3 if

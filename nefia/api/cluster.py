@@ -9,6 +9,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 from nefia.api.action import Change, Done, Local, MemberChange, Read, ReadResult
 from nefia.api.certificates import Invited
 from nefia.api.history import HistoryEvent
+from nefia.api.losses import Accept
 from nefia.api.members import Changed, Members, PeerAdded, PeerRemoved, SnapshotTaken, Transferred
 from nefia.api.services import ServiceStatus
 from nefia.api.status import Status
@@ -166,7 +167,8 @@ class AddPeer(MemberChange[PeerAdded]):
 
 
 class RemovePeer(MemberChange[PeerRemoved]):
-    """Remove a member."""
+    """Remove a member. If it is the only one with the CA key, that is the loss `only_ca_key`. It
+    must be accepted, unless the member does not answer or the request has `revoke`."""
 
     action = "remove_peer"
     id: MemberId
@@ -182,6 +184,7 @@ class RemovePeer(MemberChange[PeerRemoved]):
     """Succeed without a change if the node is not a member."""
     dry_run: DryRun = False
     reason: Reason = ""
+    accept: Accept = ()
 
     @property
     def overrides_checks(self) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec import UNSET, Struct, UnsetType
 
 from nefia.api.eligibility import Fitness
+from nefia.api.losses import Loss
 from nefia.api.services import ServiceStatus
 
 
@@ -106,6 +107,9 @@ class PeerRemoved(MembershipChanged, kw_only=True):
     warning: str | UnsetType = UNSET
     """A warning that the voters which are left survive no failure. Absent if they survive one. A
     dry run has it too."""
+    losses: list[Loss] | UnsetType = UNSET
+    """What the removal has lost, or may have lost. In a dry run, what it would lose. Absent if
+    there is nothing."""
 
 
 class Transferred(Struct):

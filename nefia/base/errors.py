@@ -36,6 +36,7 @@ EXIT_CODES: dict[str, int] = {
     "already_initialized": EXIT_REFUSED,
     "would_lose_quorum": EXIT_REFUSED,
     "cannot_serve": EXIT_REFUSED,
+    "loss_not_accepted": EXIT_REFUSED,
     "recovery_refused": EXIT_REFUSED,
     "drill_refused": EXIT_REFUSED,
     "other_cluster": EXIT_REFUSED,
@@ -243,6 +244,15 @@ class Conflict(NefiaError):
     """The request contradicts the current state of a record, or reuses a request id."""
 
     code = "conflict"
+
+
+class LossNotAccepted(NefiaError):
+    """The request would cause a loss whose code is not in its `accept`.
+
+    Details: `losses`, each with its `code`, `message` and `remedy`.
+    """
+
+    code = "loss_not_accepted"
 
 
 class NotFound(NefiaError):

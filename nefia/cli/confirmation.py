@@ -3,10 +3,39 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
+from typing import TypeVar
 
 import click
 
-from nefia.base.errors import Conflict, InvalidArgument, NefiaError
+from nefia.api.losses import losses_in, remedies
+from nefia.base.errors import Conflict, InvalidArgument, LossNotAccepted, NefiaError
+from nefia.cli.output import note
+
+T = TypeVar("T")
+
+
+def with_losses_confirmed(send: Callable[[tuple[str, ...]], T], question: str, *, yes: bool) -> T:
+    """Send a request, and repeat it if the operator accepts the losses that the daemon names.
+
+    `send` takes the request's `accept` (`api.losses`). Raises NefiaError.
+    """
+    accepted: tuple[str, ...] = ()
+    while True:
+        try:
+            return send(accepted)
+        except LossNotAccepted as refusal:
+            losses = [loss for loss in losses_in(refusal) if loss.code not in accepted]
+            if not losses:
+                raise
+            if not (yes or os.isatty(0)):
+                refusal.hint = f"{remedies(losses)}; or add --yes to accept the loss"
+                raise
+        if not yes:
+            for loss in losses:
+                note(f"{loss.message}. To avoid that, {loss.remedy}.")
+            confirm(question, yes=False)
+        accepted += tuple(loss.code for loss in losses)
 
 
 def confirm(

@@ -820,7 +820,8 @@ def make_dispatcher(
 
     known: list[MakeOwners] = [*(each.owners for each in loaded.parts), lambda _: owners]
     invite = parts.inviter.invite if parts else None
-    return Dispatcher(node, lifetimes, invite, requeuer.add, known, load_features)
+    find_key_holders = parts.certificates.key_holders if parts else None
+    return Dispatcher(node, lifetimes, invite, requeuer.add, known, load_features, find_key_holders)
 
 
 def _read_settings(config: Config) -> Settings:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import math
 
+from nefia.api.certificates import Report
 from nefia.api.remarks.daemon import CaKeyMissing
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError
 from nefia.provisioning.certificate_reports import Reports
 from nefia.tls import own_ca
 from nefia.tls.certificates import Description
+from nefia.tls.key_holders import KeyHolders
 from nefia.tls.keystore import CA_KEY
 from nefia.tls.openssl import x509
 
@@ -50,8 +52,7 @@ class HolderSearch:
 
     async def search_if_time(self, own: Description, ca: x509.Certificate, *, is_due: bool) -> bool:
         """Search unless the last search is recent. Return whether a new one has found a holder."""
-        node = self._reports.node()
-        connected = sorted(each for each in node.configuration.ids if node.certificate_of(each))
+        connected = self._connected()
         if (connected, is_due) == self._searched and self._clock.now() < self._next_search:
             return False
         lifetime_seconds = own_ca.lifetime_of(own).total_seconds()
@@ -80,6 +81,21 @@ class HolderSearch:
         self.holder = ""
         if is_certain and (self._last_holder or own_ca.belongs_on_member(ca)):
             self._missed_since = min(self._missed_since, self._clock.now())
+
+    async def ask_all(self) -> KeyHolders:
+        """Ask all members now, since `holder` is only one of those that have the key."""
+        ids = self._reports.node().configuration.ids
+        answers = await self._reports.of_all(self._connected())
+        reports = {name: it for name, it in answers.items() if isinstance(it, Report)}
+        return KeyHolders(
+            members=frozenset(name for name, report in reports.items() if report.signs_for),
+            silent=frozenset(ids).difference(reports),
+            is_key_expected=bool(self._last_holder) or self._missed_since < math.inf,
+        )
+
+    def _connected(self) -> list[str]:
+        node = self._reports.node()
+        return sorted(each for each in node.configuration.ids if node.certificate_of(each))
 
     def warning(self) -> CaKeyMissing | None:
         is_missed = self._clock.now() >= self._missed_since + PATIENCE_SECONDS

@@ -49,6 +49,7 @@ from nefia.raft.configuration import Configuration
 from nefia.tls import ca_rotation, own_ca
 from nefia.tls.ca_rotation import Step, progress_of
 from nefia.tls.certificates import CERTIFICATE_CLOCK_SKEW, Description, describe
+from nefia.tls.key_holders import KeyHolders
 from nefia.tls.openssl import x509
 from nefia.tls.operator_key import format_public_key, require_pin
 
@@ -181,6 +182,9 @@ class CertificateManager:
     def holder(self) -> str:
         """The member that last had the key of this node's CA."""
         return self._search.holder
+
+    async def key_holders(self) -> KeyHolders:
+        return await self._search.ask_all()
 
     def replaced_cas(self) -> list[str]:
         return self._rotation.replaced_cas()

@@ -211,7 +211,7 @@ class Operator:
         name, revoke = self._random.choice(sorted(world.named())), self._random.random() < 0.3
         possible = world.checkers.undecided_configurations()
         if all(each.voters - world.witnesses - {name} for each in possible):
-            await self.order("remove_peer", id=name, revoke=revoke)
+            await self.order("remove_peer", id=name, revoke=revoke, accept=["only_ca_key"])
 
     async def _transfer(self) -> None:
         await self.order("transfer_leader")

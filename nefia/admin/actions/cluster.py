@@ -17,6 +17,7 @@ from nefia.api import cluster as api
 from nefia.api.action import Done
 from nefia.api.certificates import Invited
 from nefia.api.conditions import Conditions, GetConditions
+from nefia.api.losses import Loss
 from nefia.api.members import Changed, Members, PeerAdded, PeerRemoved, SnapshotTaken, Transferred
 from nefia.api.status import Status
 from nefia.base.caller import set_via
@@ -28,6 +29,7 @@ from nefia.state.cluster.events import shown
 from nefia.state.commands import ApplicationCommand, Command
 from nefia.state.machine import Machine
 from nefia.state.records import ApplicationOutcome
+from nefia.tls.key_holders import KeyHolders
 
 STATUSES_PER_ROUND = 16
 """The most `status` and `members` requests that are answered in one round of the event loop. They
@@ -35,6 +37,7 @@ have their own queue, so that a load balancer's probe never waits behind lists."
 
 Invite: TypeAlias = Callable[[str, bool, str, bool], Awaitable[Invited]]
 """Takes the parameters of the action `invite`, and returns its result."""
+FindKeyHolders: TypeAlias = Callable[[], Awaitable[KeyHolders]]
 
 
 def _applied(_: Views, __: object, outcome: ApplicationOutcome) -> api.Applied:
@@ -48,12 +51,15 @@ def recorded_conditions(node: Node, machine: Machine) -> Conditions:
 
 
 class ClusterActions:
-    """The handlers. `invite` is None on a node without TLS."""
+    """The handlers. `invite` and `find_key_holders` are None on a node without TLS."""
 
-    def __init__(self, context: Context, invite: Invite | None) -> None:
+    def __init__(
+        self, context: Context, invite: Invite | None, find_key_holders: FindKeyHolders | None
+    ) -> None:
         self._context = context
         self._node = context.node
         self._invite = invite
+        self._find_key_holders = find_key_holders
         self._statuses = trio.Semaphore(STATUSES_PER_ROUND)
 
     # This node's view.
@@ -148,14 +154,29 @@ class ClusterActions:
         log_request(request)
         if self._node.leads and request.id == self._node.node_id and not request.force:
             await self._node.placement_requests.require_same_code()
-        return await self._node.membership.remove(
+        self._node.replica.require_leader()
+        holders = await self._find_key_holders() if self._find_key_holders else KeyHolders()
+        losses: list[Loss] = []
+
+        def judge_losses() -> None:
+            """Another holder may be removed while this request waits, so this runs again."""
+            losses[:] = holders.losses_without(request.id, self._node.configuration.ids)
+            # The key of a dead or stolen machine cannot be saved, so its removal is never held up.
+            if request.id in holders.members and not (request.revoke or request.dry_run):
+                self._context.require_accepted(losses, request.accept)
+
+        removed = await self._node.membership.remove(
             request.id,
             force=request.force,
             revoke=request.revoke,
             reason=request.reason,
             dry_run=request.dry_run,
             if_needed=request.if_needed,
+            judge=judge_losses,
         )
+        if losses:
+            removed.losses = losses
+        return removed
 
     # Leadership.
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterable
 from typing import Any
 
 import structlog
@@ -13,9 +14,11 @@ from nefia.admin.parameters import json_bytes
 from nefia.admin.protocol import AdminRequest
 from nefia.admin.views import Views
 from nefia.api.action import Read, Request
+from nefia.api.losses import Loss, require_accepted
 from nefia.base.caller import caller_key, describe_caller
 from nefia.base.errors import DataDamaged
 from nefia.base.fairness import turn
+from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.node.node import Node
 from nefia.state.commands import Command
 from nefia.state.machine import Machine
@@ -39,6 +42,11 @@ class Context:
     async def commit(self, command: Command, request_id: str) -> Outcome:
         """Propose `command` and return its outcome. A refusal is raised as its NefiaError."""
         return unless_refused(await self.node.replica.change(command, request_id, caller_key()))
+
+    def require_accepted(self, losses: Iterable[Loss], accepted: Collection[str]) -> None:
+        """Raise LossNotAccepted (`api.losses`), once all members know `accept`."""
+        if self.node.replica.feature_level >= TRIALS_LEVEL:
+            require_accepted(losses, accepted)
 
     async def machine(self, request: Read[Any]) -> Machine:
         """Wait for this read's turn, and return the state machine.
@@ -83,6 +91,6 @@ def log_request(request: Request[Any]) -> None:
     given = {
         name: value
         for name, value in asdict(request).items()
-        if name not in unlogged and value not in ("", None)
+        if name not in unlogged and value not in ("", None, ())
     }
     _log.info("change_asked", action=request.action, by=describe_caller("this node"), **given)

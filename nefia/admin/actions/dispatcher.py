@@ -48,7 +48,7 @@ MakeOwners: TypeAlias = Callable[[Context], Iterable[object]]
 class Dispatcher:
     """Performs the admin requests for one node.
 
-    `invite` creates invitations, and is None without TLS. Each of `features` makes the owners of
+    `invite` and `find_key_holders` are None without TLS. Each of `features` makes the owners of
     further actions. `load_features` returns more of them, for an action that has no owner yet.
     """
 
@@ -60,10 +60,11 @@ class Dispatcher:
         requeue: Requeue = lambda claim: None,
         features: Iterable[MakeOwners] = (),
         load_features: Callable[[], Awaitable[Iterable[MakeOwners]]] | None = None,
+        find_key_holders: cluster.FindKeyHolders | None = None,
     ) -> None:
         self._node = node
         self._context = context = Context(node)
-        self._cluster = cluster.ClusterActions(context, invite)
+        self._cluster = cluster.ClusterActions(context, invite, find_key_holders)
         self._queue = queue.QueueActions(context, requeue)
         self.sessions = session.SessionActions(context, lifetimes)
         owners: list[object] = [

@@ -7,20 +7,18 @@ from functools import partial
 from typing import Any, TypeVar
 
 import click
-from msgspec.structs import asdict, astuple
+from msgspec.structs import asdict, astuple, replace
 
 from nefia.admin.attempts import BETWEEN_LEADERS
 from nefia.admin.client import Answer
 from nefia.api.action import MemberChange
-from nefia.api.certificates import CertificateSurvey
 from nefia.api.cluster import AddPeer, GetMembers, GetStatus, RemovePeer
 from nefia.api.members import MembershipChanged, PeerRemoved
-from nefia.api.remarks.daemon import CaKeyMissing
 from nefia.api.remarks.net import ListensOnLoopback
 from nefia.base.errors import ChangeInProgress, NefiaError
 from nefia.cli.cluster import lost_member
 from nefia.cli.completion import node_ids
-from nefia.cli.confirmation import confirm
+from nefia.cli.confirmation import with_losses_confirmed
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup, with_retries
 from nefia.cli.options import (
     argument_or_option,
@@ -158,9 +156,14 @@ def remove_peer(setup: Setup, /, node_id: str, yes: bool, **params: Any) -> None
         if (status.node_id, status.state) == (node_id, "Removed"):  # It has no leader to ask.
             show(PeerRemoved(changed=False), unchanged)
             return
-    _confirm_loss_of_ca_key(setup, request, yes=yes)
     made_before = lost_member.access_made_on(setup, node_id) if request.revoke else None
-    answer = _change(setup, request, if_needed=request.if_needed)
+    answer = with_losses_confirmed(
+        lambda accept: _change(setup, replace(request, accept=accept), if_needed=request.if_needed),
+        f"Remove {node_id} all the same?",
+        yes=yes,
+    )
+    for loss in answer.result.losses or ():
+        note(f"warning: {loss.message}; {loss.remedy}.")
     if answer.result.warning:
         note(f"warning: {answer.result.warning}.")
     if _show_preview(answer.result):
@@ -172,37 +175,6 @@ def remove_peer(setup: Setup, /, node_id: str, yes: bool, **params: Any) -> None
     if request.revoke:
         lost_member.show_access(node_id, made_before, lost_member.access_made_on(setup, node_id))
         lost_member.show_secrets(setup, node_id)
-
-
-def _confirm_loss_of_ca_key(setup: Setup, request: RemovePeer, *, yes: bool) -> None:
-    """Ask if no member would be left to renew certificates and to invite nodes.
-
-    The key of a machine that is down or stolen cannot be saved now, so that only gets a warning.
-    """
-    node_id = request.id
-    try:
-        status = setup.call(GetStatus())
-        if not status.certificate_expires_at or status.ca_key_on not in ("", node_id):
-            return
-        members = setup.call(CertificateSurvey()).members
-    except NefiaError:
-        return  # The removal reports whatever stands in its way.
-    holders = {each.id for each in members if each.report and each.report.signs_for}
-    is_silent = any(each.id == node_id and each.report is None for each in members)
-    may_have_key = status.ca_key_on == node_id or any(status.find(CaKeyMissing))
-    if holders == {node_id}:
-        said = f"{node_id} is the only member with the CA key"
-    elif is_silent and may_have_key and not holders:
-        said = f"no member that answers has the CA key, so {node_id} may have the only one"
-    else:
-        return
-    note(
-        f"warning: {said}. Without it no certificate is renewed and no node can be invited. Copy "
-        "cluster-ca-key.pem from that node or from a backup to another member, or run nefia cert "
-        "rotate-ca."
-    )
-    if holders and not (request.revoke or request.dry_run):
-        confirm(f"Remove {node_id}, and with it the only CA key?", yes=yes)
 
 
 def _show_revocation(node_id: str, result: PeerRemoved) -> None:

@@ -17,11 +17,10 @@ from nefia.admin.client import Answer, CallOptions
 from nefia.admin.verdict import Verdict, ask_verdict
 from nefia.api import cluster, conditions, kv, queue, service_logs, sessions
 from nefia.api.action import Access, Request
-from nefia.api.certificates import CertificateSurvey
 from nefia.api.hub import people, tunnels
 from nefia.api.members import Transferred
 from nefia.api.status import Status
-from nefia.base.errors import Conflict, NefiaError, Permission
+from nefia.base.errors import NefiaError, Permission
 from nefia.cli.mcp import models
 
 MAX_CALLS_AT_ONCE = 8
@@ -123,23 +122,6 @@ async def _status(gateway: DaemonGateway) -> Any:
     return models.Status(**status.json, verdict=to_builtins(verdict), why=why)
 
 
-async def _keep_ca_key(gateway: DaemonGateway, request: cluster.RemovePeer) -> None:
-    """Refuse what `nefia cluster remove-peer` has the operator confirm."""
-    if request.force or request.dry_run:
-        return
-    try:
-        if (await gateway.ask(cluster.GetStatus())).result.ca_key_on != request.id:
-            return
-        members = (await gateway.ask(CertificateSurvey())).result.members
-    except NefiaError:
-        return  # The removal reports whatever stands in its way.
-    if [each.id for each in members if each.report and each.report.signs_for] == [request.id]:
-        raise Conflict(
-            f"{request.id} is the only member with the CA key",
-            hint="ask the operator to copy cluster-ca-key.pem to another member, or use force",
-        )
-
-
 def _switchover_outcome(result: Transferred) -> str:
     if not result.phases:
         return "The target was already the leader, so nothing has moved."
@@ -198,8 +180,6 @@ class Tool:
     annotations: ToolAnnotations = READS
     perform: Callable[[DaemonGateway], Awaitable[BaseModel]] | None = None
     """Set if the tool does more than send its request."""
-    check: Callable[[DaemonGateway, Any], Awaitable[None]] | None = None
-    """Set if the tool refuses more requests than the daemon does."""
     outcome: Callable[[Any], str] | None = None
     """Set if the daemon's result does not show what has happened. It puts that in words."""
     redefines: dict[str, tuple[Any, Any]] = field(factory=dict)
@@ -212,9 +192,6 @@ class Tool:
             if self.perform:
                 return await self.perform(gateway)
             request = self.declared(**{k: v for k, v in given.items() if v is not None})
-            if self.check:
-                gateway.require(self.declared)
-                await self.check(gateway, request)
             options: CallOptions = {"consistency": "local" if local else None}
             if forward:  # A follower forwards every other change by itself.
                 options["forward"] = True
@@ -284,12 +261,12 @@ TOOLS = (
         "Remove a member from the cluster. If it is the leader, another node takes over.\n\nOnly a "
         "removal that would stop the cluster at once is always refused. Without force, a cluster "
         "whose members all answer can be reduced to one node, which has no failover. So use "
-        "dry_run first, read its `warning`, and ask the operator.",
+        "dry_run first, read its `warning` and `losses`, and ask the operator. List a loss in "
+        "`accept` only if the operator has accepted it.",
         cluster.RemovePeer,
         models.Removed,
-        ("id", "force", "dry_run", "forward", "reason"),
+        ("id", "force", "accept", "dry_run", "forward", "reason"),
         DESTROYS,
-        check=_keep_ca_key,
     ),
     Tool(
         "cluster.transfer_leader",

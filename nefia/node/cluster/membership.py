@@ -221,11 +221,15 @@ class Membership:
         reason: str = "",
         dry_run: bool = False,
         if_needed: bool = False,
+        judge: Callable[[], None] = lambda: None,
     ) -> PeerRemoved:
         """Remove a member. With `if_needed`, it is no error if the node is not a member.
 
         `revoke` also revokes the keys that only this member has presented, and all certificates for
         its id that are valid by now. That also works for a node that was invited, but never added.
+
+        `judge` may raise the caller's own refusal. It is called before any service is stopped, and
+        again just before the members change.
 
         Raises NotMember, WouldLoseQuorum, CannotServe, ChangeInProgress, OutcomeUnknown, NotLeader
         if the change was dropped, and InvalidArgument if `revoke` is impossible.
@@ -249,6 +253,7 @@ class Membership:
             if node_id not in self._configuration.ids:  # Another request has removed it.
                 return None
             require_quorum_without(raft, node_id, now, force=force)
+            judge()
             new = self._configuration.without(node_id, note)
             if not revoke:
                 return new
@@ -256,6 +261,7 @@ class Membership:
             return revocation.revoke_certificates(raft, new, node_id, self.utc_ms() // 1000)
 
         self._require_removable(node_id, force=force, dry_run=dry_run)
+        judge()
         before, after = self._preview(self._configuration.without(node_id))
         warning = _removal_warning(node_id, before, after)
         if dry_run:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 from typing import Any
-from unittest.mock import Mock, patch
 
 import pytest
 from attrs import define, field
@@ -16,13 +15,14 @@ from msgspec import to_builtins
 
 from nefia.admin.client import Answer
 from nefia.admin.verdict import verdict_of
-from nefia.api.certificates import CertificateSurvey
 from nefia.api.cluster import Init, ServiceRestart
 from nefia.api.conditions import Condition
+from nefia.api.losses import Loss, require_accepted
 from nefia.base.errors import (
     Conflict,
     Internal,
     InvalidArgument,
+    LossNotAccepted,
     NefiaError,
     NoDaemon,
     NoLeader,
@@ -293,6 +293,7 @@ async def test_arguments_reach_the_daemon() -> None:
         "before": None,
         "after": None,
         "warning": None,
+        "losses": None,
     }
     expected = {"id": "node-2", "force": True, "reason": "old"}
     assert admin.asked == [("remove_peer", expected)]
@@ -306,18 +307,18 @@ async def test_a_change_of_members_can_be_forwarded(tool, more) -> None:
     assert (action, params["forward"]) == (tool, True)
 
 
-@pytest.mark.parametrize(("other_key", "is_refused"), [("", True), ("ca", False)])
-async def test_the_only_ca_key_is_not_removed(other_key, is_refused) -> None:
-    admin = FakeAdmin(
-        {"status": STATUS | {"ca_key_on": "node-2"}, "remove_peer": {"changed": True}}
+async def test_a_loss_is_shown_and_can_be_accepted() -> None:
+    with pytest.raises(LossNotAccepted) as refusal:
+        require_accepted([Loss("only_ca_key", "the key is lost", "copy it")], ())
+    refused = await call(
+        server_of(FakeAdmin({"remove_peer": refusal.value})), "remove_peer", id="a"
     )
-    keys = {"node-1": other_key, "node-2": "ca"}
-    members = [Mock(id=node, report=Mock(signs_for=key)) for node, key in keys.items()]
-    admin.answers["certificate_survey"] = Mock(members=members)
-    with patch.object(CertificateSurvey, "result_of", lambda self, answer: answer):
-        result = await call(server_of(admin), "remove_peer", id="node-2")
-    assert result.is_error == is_refused
-    assert any(action == "remove_peer" for action, _ in admin.asked) != is_refused
+    assert refused.is_error
+    assert '"accept": ["only_ca_key"]' in refused.content[0].text
+
+    admin = FakeAdmin({"remove_peer": {"changed": True}})
+    await call(server_of(admin), "remove_peer", id="a", accept=["only_ca_key"])
+    assert admin.asked == [("remove_peer", {"id": "a", "accept": ["only_ca_key"]})]
 
 
 async def test_init_says_whether_the_node_runs() -> None:
