@@ -231,7 +231,7 @@ PROXY = (debian("tinyproxy-bin", "tinyproxy"),)
 DOCKER = (*COMPANY, *HISTORY, debian("conntrack"), *SSH, *PROXY)
 DEBIAN = (
     trial("install", "test_install.py", AS_ROOT),
-    trial("setup", "test_first_hub.py", COMPANY),
+    trial("setup", "test_first_hub.py test_access_guide.py", COMPANY),
     trial("ordinary-days", "test_ordinary_days.py", CONTAINERS),
     trial("alerts-faults", "test_alerts.py -k 'not (proxy or nightly)'", COMPANY),
     trial("alerts-delivery", "test_alerts.py -k 'proxy or nightly'", COMPANY + SSH + PROXY),
