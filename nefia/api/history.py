@@ -734,7 +734,7 @@ class AccessChanged(Happening, tag="access_changed"):
     """The change in words."""
 
 
-class AccessOpened(Happening, tag="access_opened"):
+class AccessOpened(Happening, tag="access_opened", omit_defaults=True):
     """A change of the policy, of a group or of a device's holder opens a guarded address."""
 
     group = "tunnel"
@@ -742,6 +742,8 @@ class AccessOpened(Happening, tag="access_opened"):
     service: Public[str]
     openings: str
     """Each address that an exception or an expectation guards, and who gains it, in words."""
+    people: tuple[str, ...] = ()
+    """The ids of the people among them. Empty before 0.11.0, and for a change of the policy."""
 
 
 class AccessEnded(Happening, tag="access_ended"):

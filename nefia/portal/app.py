@@ -71,7 +71,7 @@ ROUTES = (
     ("/add", signed(devices.add), FORM),
     ("/device", signed(devices.device), FORM),
     ("/device/connection", signed(devices.connection), READ),
-    ("/device/disable", signed(devices.disable), CHANGE),
+    ("/device/disable", signed(devices.disable), FORM),
     ("/device/enable", signed(devices.enable), CHANGE),
     ("/device/renew", signed(devices.renew), CHANGE),
     ("/device/rotate", signed(devices.rotate), FORM),

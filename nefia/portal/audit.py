@@ -13,12 +13,14 @@ from nefia.portal.visit import PAGE_ROWS, Visit
 
 
 async def history(visit: Visit) -> Response:
-    asked = PortalHistory(visit.secret, visit.search, PAGE_ROWS, visit.query("cursor"))
+    person = visit.query("person")
+    asked = PortalHistory(visit.secret, visit.search, PAGE_ROWS, visit.query("cursor"), person)
     page = await visit.site.ask(asked)
     return visit.page(
         "history",
         events=[*map(_worded, page.events)],
         pages=visit.pages(page.cursor),
+        person=person,
         kept=MAX_EVENTS,
     )
 

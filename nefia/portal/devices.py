@@ -47,6 +47,7 @@ async def home(visit: Visit) -> Response:
         "devices",
         overview=await visit.site.ask(api.PortalOverview(visit.secret)),
         devices=page.devices,
+        reach=page.reach,
         pages=visit.pages(page.cursor),
         groups=await visit.groups(),
         query=urlencode(visit.request.query_params),
@@ -229,6 +230,12 @@ async def rename(visit: Visit) -> Response:
 
 
 async def disable(visit: Visit) -> Response:
+    """Only a router gets a question first, since the portal cannot enable it again."""
+    if not visit.submitted:
+        device = (await _shown(visit)).device
+        if visit.me.is_admin and device.locked == "routed":
+            return visit.page("disable", device=device)
+        return visit.site.redirect(_url(device))
     changed = await visit.site.ask(api.PortalDisable(visit.secret, _name(visit)))
     return _done(visit, changed, "disabled")
 

@@ -70,8 +70,8 @@ _OF_FORMS = {
     "needs_group": "Without a group, this device may reach more than this person's other devices. "
     "Give the person or the device a group.",
     "no_address": "The VPN has no free address left. Whoever runs it needs to make room.",
-    "routed": "Whole networks are reached through this device, so it can be changed only on the "
-    "command line.",
+    "routed": "Whole networks are reached through this device. An administrator can disable it "
+    "here. Everything else, also enabling it again, is done on the command line.",
     "shared": "This device also belongs to another tunnel, so it can be changed only on the "
     "command line.",
     "in_file": "This device is written in the tunnel's file, which holds no owner, group or end of "

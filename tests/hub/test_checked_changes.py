@@ -121,7 +121,9 @@ async def test_a_new_tunnel_starts_open_only_beside_rules_that_have_their_tunnel
 
 
 def test_openings_beyond_the_last_event_are_marked(monkeypatch):
-    monkeypatch.setattr(events, "_clauses", lambda labels, _: labels)
+    monkeypatch.setattr(
+        events, "_clauses", lambda labels, _: [events._Clause(it, []) for it in labels]
+    )
     monkeypatch.setattr(events, "MAX_OPENINGS_BYTES", 1)
     monkeypatch.setattr(events, "MAX_OPENING_EVENTS", 2)
     two, three = ([(list(labels), None)] for labels in ("ab", "abc"))

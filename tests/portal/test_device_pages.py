@@ -204,9 +204,26 @@ async def test_peers_that_the_portal_may_not_change_say_why(web):
     assert not printer.named("button", "Save")
 
     fields = home.named("button", "Sign out")[0].form.fields
-    refused = await admin.post("/device/disable?name=branch", fields)
+    refused = await admin.post("/device/enable?name=branch", fields)
     assert refused.status == 403
     assert "Whole networks are reached" in refused.text
+
+
+async def test_a_stolen_router_is_disabled_after_a_question(web):
+    admin = await web.admin()
+    question = await admin.follow(await admin.open("/"), "Disable branch")
+    assert "192.168.7.0/24" in question.text
+    assert "nefia tunnel enable" in question.text
+    assert (await web.office.peer("branch"))["state"] == "active"
+
+    branch = await admin.press(question, "Disable device")
+    assert (await web.office.peer("branch"))["state"] == "disabled"
+    assert [each.text for each in branch.all("button")] == ["Sign out"]
+    assert not branch.named("a", "Disable")
+
+    await web.office.tunnel("enable", name="branch")
+    assert (await admin.open("/device?name=branch")).named("a", "Disable")
+    assert not (await admin.open("/device/disable?name=printer")).named("button", "Disable device")
 
 
 async def test_inviting_and_revoking(web):

@@ -191,7 +191,7 @@ async def test_large_slow_and_broken_requests_are_refused(web, monkeypatch):
 
 async def test_a_mistake_in_an_address_is_no_fault(web):
     admin = await web.admin()
-    for url, status in [("/device", 404), ("/device?name=%00%ff", 404), (DISABLE, 405)]:
+    for url, status in [("/device", 404), ("/device?name=%00%ff", 404), ("/device/enable", 405)]:
         assert (await admin.open(url)).status == status
     for url in ("/?cursor=%00", "/?show=other", "/invitations?cursor=x", "/sign-ins?cursor=x"):
         assert (await admin.open(url)).status in (200, 400)

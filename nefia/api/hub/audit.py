@@ -99,6 +99,9 @@ class PortalHistory(WithSecret[EventPage]):
     reads_only = True
 
     search: Annotated[str, Meta(max_length=255)] = ""
-    """Only events with this text in their `detail` or `asked_by`, in upper or lower case."""
+    """Only events with each of these words in their `detail` or `asked_by`, whatever the case and
+    the accents."""
     limit: SmallPageLimit = DEFAULT_PAGE_RECORDS
     cursor: Cursor = ""
+    person: Annotated[str, Meta(max_length=255)] = ""
+    """Only the changes to and by the person with this id."""

@@ -31,7 +31,8 @@ Device: TypeAlias = Annotated[
 ]
 Person: TypeAlias = Annotated[_Text, Meta(description="A person's id, name or subject.")]
 Search: TypeAlias = Annotated[
-    _Text, Meta(description="A whole address, or a part of a device's or a person's name.")
+    _Text,
+    Meta(description="Each word is a whole address, or a part of a device's or a person's name."),
 ]
 Since: TypeAlias = Annotated[
     _Text,

@@ -595,6 +595,9 @@ class DevicePage(Struct):
     devices: list[Device]
     """The peers, the connected ones first."""
     cursor: NextCursor
+    reach: dict[str, str] = {}
+    """What each of their groups may reach, in at most 80 characters. The devices without a group
+    are under the empty name."""
 
 
 class PortalList(WithSecret[DevicePage]):
@@ -606,7 +609,7 @@ class PortalList(WithSecret[DevicePage]):
     limit: SmallPageLimit = DEFAULT_PAGE_RECORDS
     cursor: Cursor = ""
     search: Annotated[str, Meta(max_length=255)] = ""
-    """Only peers with this text in their name, person, owner, group or networks, or this key."""
+    """As for `tunnel_list`."""
     group: str = ""
     """Only the peers in this group."""
     state: StateName | None = None
@@ -693,7 +696,8 @@ class PortalRename(OnDevice[Changed]):
 
 
 class PortalDisable(OnDevice[Changed]):
-    """Keep a peer out until `portal_enable`. For administrators."""
+    """Keep a peer out until `portal_enable`. For administrators. It is the only change that they
+    may make to a peer with routed networks, which then needs `tunnel_enable`."""
 
     action = "portal_disable"
 

@@ -507,8 +507,8 @@ class TunnelList(Read[PeerPage]):
     limit: PageLimit = DEFAULT_PAGE_RECORDS
     cursor: Cursor = ""
     search: str = ""
-    """Only peers with this text in their name, person's name, owner, group or networks, in upper or
-    lower case, or with this public key."""
+    """Only peers with each of these words in their name, person's name, owner, group or networks,
+    whatever the case and the accents, or with this public key."""
     owner: str = ""
     """Only the peers of this owner."""
     group: str = ""

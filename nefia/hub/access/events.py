@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from itertools import groupby
 from operator import attrgetter
 from textwrap import shorten
+from typing import NamedTuple, TypeVar
 
 from msgspec import json
 from msgspec.structs import replace
@@ -39,6 +40,22 @@ MAX_OPENINGS_BYTES = 1_800
 """The JSON of the names in one clause about a group's devices, and of all clauses of an event."""
 MAX_OPENING_EVENTS = 100
 """That names thousands of devices, and leaves most of the history to other events."""
+
+
+T = TypeVar("T")
+
+
+class Gainer(NamedTuple):
+    """A device that gains something, or a person who has none yet."""
+
+    label: str
+    person: str
+    """The id of its person, or ""."""
+
+
+class _Clause(NamedTuple):
+    text: str
+    people: list[str]
 
 
 def events_of(service: str, before: AccessPolicy, after: AccessPolicy) -> list[Happening]:
@@ -76,23 +93,33 @@ def opened_by_policy(service: str, effect: Effect) -> AccessOpened | None:
 
 
 def opened_by_groups(
-    service: str, regroupings: Iterable[tuple[list[str], Regrouping]]
+    service: str, regroupings: Iterable[tuple[list[Gainer], Regrouping]]
 ) -> list[AccessOpened]:
     """Return as many events as it takes to name all who gain, so that a search finds each.
 
-    Each regrouping comes with the labels of all its devices.
+    Each regrouping comes with all its devices.
     """
-    clauses = [each for labels, found in regroupings for each in _clauses(labels, found)]
-    texts = ["; ".join(some) for some in _in_portions(clauses, MAX_OPENINGS_BYTES)]
-    if len(texts) > MAX_OPENING_EVENTS:
-        texts[MAX_OPENING_EVENTS - 1 :] = [f"{texts[MAX_OPENING_EVENTS - 1]}; and more"]
-    return [AccessOpened(service, each) for each in texts]
+    clauses = [each for gainers, found in regroupings for each in _clauses(gainers, found)]
+    events = []
+    for some in _in_portions(clauses, MAX_OPENINGS_BYTES):
+        text = "; ".join(each.text for each in some)
+        people = dict.fromkeys(person for each in some for person in each.people)
+        events.append(AccessOpened(service, text, tuple(people)))
+    if len(events) > MAX_OPENING_EVENTS:
+        last = events[MAX_OPENING_EVENTS - 1]
+        events[MAX_OPENING_EVENTS - 1 :] = [replace(last, openings=f"{last.openings}; and more")]
+    return events
 
 
-def _clauses(labels: list[str], regrouping: Regrouping) -> Iterator[str]:
+def _clauses(gainers: list[Gainer], regrouping: Regrouping) -> Iterator[_Clause]:
+    def opening(what: str, ending: list[str]) -> Iterator[_Clause]:
+        for some in _in_portions(gainers, MAX_NAMES_BYTES):
+            whom = replace(regrouping, whom=", ".join(each.label for each in some))
+            people = [each.person for each in some if each.person]
+            yield _Clause("; ".join([f"{what} to {whom}", *ending]), people)
+
     if regrouping.why_incomplete:
-        for some in _in_portions(labels, MAX_NAMES_BYTES):
-            yield f"possibly {UNCHECKED} to {replace(regrouping, whom=', '.join(some))}"
+        yield from opening(f"possibly {UNCHECKED}", [])
     gains = regrouping.guarded
     if not gains:
         return
@@ -101,17 +128,16 @@ def _clauses(labels: list[str], regrouping: Regrouping) -> Iterator[str]:
     ending = _further_places(gains, [what])
     if regrouping.has_more_guarded:
         ending.append("and more")
-    for some in _in_portions(labels, MAX_NAMES_BYTES):
-        yield "; ".join([f"{what} to {replace(regrouping, whom=', '.join(some))}", *ending])
+    yield from opening(what, ending)
 
 
-def _in_portions(texts: Iterable[str], most_bytes: int) -> Iterator[list[str]]:
-    portion: list[str] = []
-    for text in texts:
-        if portion and len(json.encode([*portion, text])) > most_bytes:
+def _in_portions(items: Iterable[T], most_bytes: int) -> Iterator[list[T]]:
+    portion: list[T] = []
+    for item in items:
+        if portion and len(json.encode([*portion, item])) > most_bytes:
             yield portion
             portion = []
-        portion.append(text)
+        portion.append(item)
     if portion:
         yield portion
 

@@ -11,10 +11,10 @@ from nefia.api.history import Drained, HistoryEvent, Undrained
 from nefia.api.hub import audit as api
 from nefia.api.hub.access import AccessRules, AccessShow, AccessWho
 from nefia.api.hub.access_answers import Reachers
-from nefia.config.tunnel.peer_names import composed
 from nefia.hub.actions import portal_rules
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.rule_admin import RuleAdmin
+from nefia.hub.search import Search
 from nefia.state.cluster.events import shown
 from nefia.state.records import Event
 from nefia.state.tables import page_of
@@ -59,17 +59,29 @@ class Audit:
 
 def _page(events: Sequence[Event], service: str, asked: api.PortalHistory) -> api.EventPage:
     """Return a page of the events that match the search, newest first."""
-    text = composed(asked.search).casefold()
+    search = Search.of(asked.search)
 
     def passes(event: HistoryEvent) -> bool:
         is_own = event.code != "unrecognized" and event.data.get("service", service) == service
-        return is_own and any(text in each.casefold() for each in (event.detail, event.asked_by))
+        if not is_own or (asked.person and not _concerns(event, asked.person)):
+            return False
+        return search.finds((event.detail, event.asked_by))
 
     older = (each for each in reversed(events) if not asked.cursor or _cursor(each) < asked.cursor)
     found = (each for each in older if _is_shown(each) and passes(shown(each)))
     page, more = page_of(found, asked.limit)
     lines = [_for_portal(each) for each in page]
     return api.EventPage(lines, _cursor(page[-1]) if more else None)
+
+
+def _concerns(event: HistoryEvent, person: str) -> bool:
+    """Tell whether an event is a change to or by the person with this id. Names do not count."""
+    data = event.data
+    former = data.get("former", "").partition(" ")[0]
+    if person in (data.get("person"), data.get("who"), former, *data.get("people", ())):
+        return True
+    # A device that somebody has added for themselves is named LABEL@PERSON.
+    return data.get("peer", "").endswith(f"@{person}") or f"(portal {person})" in event.asked_by
 
 
 def _for_portal(event: Event) -> HistoryEvent:

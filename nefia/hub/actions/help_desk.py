@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Container, Iterable
+from textwrap import shorten
 from typing import Any
 
 from nefia.admin.actions.action import performs
@@ -12,6 +13,7 @@ from nefia.admin.why import degradations, silent_voters
 from nefia.api.folding import folded
 from nefia.api.hub import grants, tunnels
 from nefia.api.hub import portal as api
+from nefia.api.hub.access import described
 from nefia.api.hub.people import LOST
 from nefia.api.hub.portal import refusal
 from nefia.api.portal_words import title_of
@@ -26,8 +28,11 @@ from nefia.hub.actions.together import Attempt
 from nefia.hub.actions.visit import check, check_settings
 from nefia.hub.hubs import connected_keys, hub_of
 from nefia.state.commands import RevokeGrants
-from nefia.state.records import PeerState
+from nefia.state.records import AccessPolicy, PeerState
 from nefia.state.tunnels import validation
+
+MAX_REACH_CHARACTERS = 80
+"""A row of the list has room for this much. The device's page has the rest."""
 
 
 class HelpDesk:
@@ -95,7 +100,10 @@ class HelpDesk:
                 order=request.order,
             )
             page = await self._lookup.page(asked)
-            return api.DevicePage([visit.device(each) for each in page.peers], page.cursor)
+            groups = {each.group or "" for each in page.peers}
+            policy = visit.directory.policy
+            reach = await self._hubs.in_thread(lambda: _reach_in_words(policy, groups))
+            return api.DevicePage([visit.device(each) for each in page.peers], page.cursor, reach)
 
     @performs(api.PortalGroups)
     async def portal_groups(self, request: api.PortalGroups) -> api.Groups:
@@ -178,8 +186,8 @@ class HelpDesk:
         async with self._gate.visit(request, admin=True) as visit:
             peer = await visit.find(request.name)
             asked = tunnels.OnPeer(peer.public_key, visit.grant.service)
-            done = await visit.changer(peer).set_disabled(asked, is_disabled=is_disabled)
-            return visit.changed(done)
+            changer = visit.disabler(peer) if is_disabled else visit.changer(peer)
+            return visit.changed(await changer.set_disabled(asked, is_disabled=is_disabled))
 
     @performs(api.PortalInvitations)
     async def portal_invitations(self, request: api.PortalInvitations) -> grants.InvitationPage:
@@ -206,6 +214,15 @@ class HelpDesk:
         async with self._gate.turn(request):
             grant = await self._gate.admin(request.secret)
             return await self._grants.revoke(RevokeGrants(composed(request.who), by=grant.hash))
+
+
+def _reach_in_words(policy: AccessPolicy, groups: Iterable[str]) -> dict[str, str]:
+    if not policy.is_restricted:
+        return dict.fromkeys(groups, "everything")
+    return {
+        group: shorten(described(policy.may_reach(group)), MAX_REACH_CHARACTERS, placeholder=" …")
+        for group in groups
+    }
 
 
 def _unplanned_problems(verdict: Verdict, drained: Container[str]) -> tuple[str, ...]:

@@ -20,9 +20,9 @@ from msgspec.structs import replace
 from nefia.api.hub import connection_log as api
 from nefia.base.errors import NotFound
 from nefia.base.text import format_second
-from nefia.config.tunnel.peer_names import composed
 from nefia.hub.link.endpoints import CONNECTED_SECONDS
 from nefia.hub.peers.peer_directory import PeerDirectory
+from nefia.hub.search import Search, folded
 from nefia.state.records import Identity, LoggedConnection, PeerState
 from nefia.state.tunnels.connection_log import ConnectionLog, Place
 from nefia.state.tunnels.peers import Tunnels
@@ -76,7 +76,7 @@ class LogSearch:
         asked = self.asked
         earliest = _earliest_handshake(asked)
         until = api.seconds_of(asked.until) if asked.until else math.inf
-        text = _folded(asked.search)
+        search = Search.of(asked.search)
         end = bisect_left(self.candidates, True, key=lambda position: position[0] > until)
         if asked.cursor:
             end = bisect_left(self.candidates, asked.cursor, hi=end, key=_cursor)
@@ -93,7 +93,7 @@ class LogSearch:
                 networks = [each.network for each in peer.allowed_ips]
                 hosts = tuple(str(each) for each in networks if each.num_addresses == 1)
                 entry = replace(entry, name=peer.name, addresses=hosts)
-            if not text or _mentions(entry, text):
+            if all(_mentions(entry, word) for word in search.words):
                 yield position, entry
 
     def _is_admitted(self, public_key: str) -> bool:
@@ -127,8 +127,8 @@ def _candidates(
         return _of_device(log, directory, asked.device)
     if identity:
         return log.timelines.of(identity)
-    if text := _folded(asked.search):
-        found = log.timelines.mentioning(text, lambda name: text in _folded(name))
+    if word := Search.of(asked.search).longest_word:
+        found = log.timelines.mentioning(word, lambda name: word in folded(name))
         if found is not None:
             return found
     return log.timelines.lasting_until(_earliest_handshake(asked))
@@ -153,15 +153,11 @@ def _of_device(log: ConnectionLog, directory: PeerDirectory, wanted: str) -> lis
     return found
 
 
-def _mentions(entry: LoggedConnection, text: str) -> bool:
+def _mentions(entry: LoggedConnection, word: str) -> bool:
     """An address has to match whole, or a search for 10.77.0.2 would also find 10.77.0.23."""
-    if text in addresses_of(entry):
+    if word in addresses_of(entry):
         return True
-    return any(text in _folded(name) for name in (entry.name, entry.person_name))
-
-
-def _folded(text: str) -> str:
-    return composed(text).casefold()
+    return any(word in folded(name) for name in (entry.name, entry.person_name))
 
 
 def _cursor(position: Position) -> str:

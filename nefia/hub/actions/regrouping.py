@@ -20,7 +20,7 @@ from nefia.api.hub.access import in_other_case
 from nefia.api.hub.people import LOST, GroupSource
 from nefia.base.errors import InvalidArgument, NotFound, Overloaded, ServiceFailed
 from nefia.base.text import listed
-from nefia.hub.access.events import opened_by_groups
+from nefia.hub.access.events import Gainer, opened_by_groups
 from nefia.hub.access.guarded import has_guards
 from nefia.hub.access.outcome import outcome_of
 from nefia.hub.access.questions import Shift
@@ -38,8 +38,8 @@ from nefia.state.tunnels.together import excerpt
 
 Place: TypeAlias = tuple[str, str]
 """A tunnel's name, and a device's public key or the id of a person without devices."""
-_Labelled: TypeAlias = tuple[list[str], answers.Regrouping]
-"""A regrouping with the labels of all its devices."""
+_Labelled: TypeAlias = tuple[list[Gainer], answers.Regrouping]
+"""A regrouping with all its devices."""
 
 
 class Member(NamedTuple):
@@ -57,6 +57,7 @@ class Move(NamedTuple):
     old_group: str | None
     """None for a newcomer, whose holder has reached nothing with this device before."""
     group: str
+    holder: Identity | None = None
 
 
 class Findings(NamedTuple):
@@ -118,9 +119,9 @@ class GroupChange:
             service, _ = place
             old = self._before.get(place)
             if old is None or (old.holder != new.holder and place not in self._in_same_hands):
-                yield Move(service, new.label, None, new.group)
+                yield Move(service, new.label, None, new.group, new.holder)
             elif old.group != new.group:
-                yield Move(service, new.label + _cause(old, new), old.group, new.group)
+                yield Move(service, new.label + _cause(old, new), old.group, new.group, new.holder)
 
     def _members(self, tunnels: Tunnels) -> dict[Place, Member]:
         people = tunnels.people.records
@@ -181,14 +182,16 @@ async def _effects_in(hubs: Hubs, service: str, moves: list[Move]) -> list[_Labe
     policy = hubs.node.machine.tunnels.access.policy_of(service)
     if not policy.is_restricted:
         return []
-    labels: defaultdict[tuple[str | None, str], list[str]] = defaultdict(list)
+    gainers: defaultdict[tuple[str | None, str], list[Gainer]] = defaultdict(list)
     for each in moves:
-        labels[each.old_group, each.group].append(each.label)
+        person = each.holder.id if each.holder else ""
+        gainers[each.old_group, each.group].append(Gainer(each.label, person))
 
     def work(terrain: Terrain, why_incomplete: str | None = None) -> list[_Labelled]:
         found = []
-        for groups, whom in labels.items():
-            regrouping = _regrouping(terrain, policy, Move(service, listed(whom), *groups))
+        for groups, whom in gainers.items():
+            labels = listed([each.label for each in whom])
+            regrouping = _regrouping(terrain, policy, Move(service, labels, *groups))
             regrouping = replace(regrouping, why_incomplete=why_incomplete)
             if not regrouping.is_newcomer or _is_notable(regrouping):
                 found.append((whom, regrouping))

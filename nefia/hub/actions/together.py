@@ -96,7 +96,7 @@ def _moves(hubs: Hubs, steps: Sequence[Step], after: Tunnels) -> Iterator[Move]:
         label = f"the invited {each.name}"
         if person.name not in ("", each.name):
             label += f" of {person.name}"
-        yield Move(each.service, label, None, group_of(each, after))
+        yield Move(each.service, label, None, group_of(each, after), each.holder)
 
 
 @frozen

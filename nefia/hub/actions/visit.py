@@ -317,6 +317,13 @@ class Visit:
         """Return what changes this peer on the visitor's behalf, if the visitor may."""
         if reason := self.device(peer).locked:
             raise refusal(reason)
+        return self._changer(peer)
+
+    def disabler(self, peer: KnownPeer) -> PeerAdmin:
+        """Like `changer`, for an administrator who disables a peer. That may be a stolen router."""
+        return self._changer(peer) if self.lock_of(peer) == "routed" else self.changer(peer)
+
+    def _changer(self, peer: KnownPeer) -> PeerAdmin:
         record = self.directory.registry.peers.get((self.directory.service, peer.public_key))
 
         async def commit(

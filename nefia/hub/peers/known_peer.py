@@ -18,6 +18,7 @@ from nefia.base.text import format_instant
 from nefia.config.tunnel.client_file import Settings
 from nefia.config.tunnel.peer_names import composed
 from nefia.config.tunnel.wg_quick import WireguardPeer
+from nefia.hub.search import Search
 from nefia.state.records import ClientSettings, Identity, PeerProfile, PeerState, TunnelPeer
 from nefia.state.tunnels.rule import PersonRecords, Terms
 
@@ -147,17 +148,18 @@ class KnownPeer:
             if wanted and wanted != has
         ]
 
-    def passes(self, filters: TunnelList, now: int) -> bool:
-        """Apply the filters that do not depend on the running hub. Their texts must be composed."""
+    def passes(self, filters: TunnelList, search: Search, now: int) -> bool:
+        """Apply the filters that do not depend on the running hub. Their texts must be composed.
+
+        `search` has the words of `filters.search`.
+        """
         if self.state is PeerState.REMOVED and not (filters.removed or filters.state == "removed"):
             return False
         if filters.owner not in ("", self.shown_owner) or filters.group not in ("", self.group):
             return False
         if filters.expires_within and not 0 < self.expires_ms - now <= filters.expires_within.ms:
             return False
-        if filters.search in ("", self.public_key):
-            return True
-        return any(filters.search.casefold() in text.casefold() for text in self.searched)
+        return filters.search == self.public_key or search.finds(self.searched)
 
     @property
     def searched(self) -> tuple[str, ...]:

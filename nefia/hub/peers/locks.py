@@ -1,4 +1,4 @@
-"""Decides which peers the portal must leave alone, whoever asks."""
+"""Decides which peers the portal must leave alone, apart from disabling a stolen router."""
 
 from __future__ import annotations
 
@@ -20,10 +20,13 @@ def lock_of(
 
     A peer is `routed` if it has more than single addresses of the tunnel, as a branch office's
     router does. It is `shared` if one of the `others`, which are the other tunnels, has its key
-    too.
+    too, whether or not it is routed.
     """
     key = peer.public_key
     records = directory.registry.peers
+    # Disabling or removing a key keeps it out of all tunnels.
+    if any((it.service, key) in records or key in it.file.by_key for it in others):
+        return "shared"
     record = records.get((directory.service, key))
     in_file = directory.file.by_key.get(key)
     networks = set(peer.allowed_ips)
@@ -33,9 +36,7 @@ def lock_of(
         networks.update(str(ip.network) for ip in in_file.allowed_ips)
     if not all(_is_tunnel_address(each, directory) for each in networks):
         return "routed"
-    # Disabling or removing a key keeps it out of all tunnels.
-    is_shared = any((it.service, key) in records or key in it.file.by_key for it in others)
-    return "shared" if is_shared else None
+    return None
 
 
 def _is_tunnel_address(network: str, directory: PeerDirectory) -> bool:

@@ -20,6 +20,7 @@ from nefia.api.hub.tunnels import Order, TunnelList
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.lost_keys import is_placeholder
+from nefia.hub.search import Search, folded
 from nefia.state.tables import page_of
 from nefia.state.tunnels.validation import span_of
 
@@ -96,6 +97,7 @@ class PeerSearch:
         if filters.connected and not connected:
             return
         start = bisect_right(self.peers, cursor, key=attrgetter("cursor"))
+        search = Search.of(filters.search)
         for peer in map(self.peers.__getitem__, self._candidates(filters, hub, start, connected)):
             key = peer.public_key
             if filters.never_used and (hub.last_handshake(key) or is_placeholder(key)):
@@ -104,7 +106,7 @@ class PeerSearch:
                 continue
             state = LEFT_OUT if hub.is_left_out(key) else peer.state.value
             is_wanted = connected in (None, key in hub.connected) and filters.state in (None, state)
-            if is_wanted and peer.passes(filters, hub.now_ms):
+            if is_wanted and peer.passes(filters, search, hub.now_ms):
                 yield peer
 
     def _candidates(
@@ -112,7 +114,7 @@ class PeerSearch:
     ) -> Iterable[int]:
         """Return the positions from `start` on at which a peer may pass, in order."""
         keys: Collection[str] | None = None
-        word = (filters.search or filters.owner or filters.group).casefold()
+        word = Search.of(filters.search).longest_word or folded(filters.owner or filters.group)
         if filters.search and filters.search in self._positions:
             keys = [filters.search]
         elif connected and (not word or len(hub.connected) < self._text.count(word)):
@@ -132,7 +134,7 @@ class PeerSearch:
 
     @cached_property
     def _words(self) -> list[str]:
-        return ["".join(peer.searched).casefold() for peer in self.peers]
+        return [folded(" ".join(peer.searched)) for peer in self.peers]
 
     @cached_property
     def _text(self) -> str:

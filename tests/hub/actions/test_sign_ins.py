@@ -195,12 +195,38 @@ async def test_the_portal_leaves_routed_networks_and_other_tunnels_alone(office)
     reasons |= {both: "shared", PRINTER: "shared", theirs: "no_such_peer"}
     for public_key, reason in reasons.items():
         for action, params in CHANGES_OF_A_PEER.items():
-            with refused(reason):
-                await ada(action, name=public_key, **params)
+            if (action, reason) != ("disable", "routed"):
+                with refused(reason):
+                    await ada(action, name=public_key, **params)
     with refused("key_known"):
         await ada("add", name="other", public_key=site)
     await ada("add", name="site", public_key=site, owner="Eve")
     assert office.tunnels.digest() == before
+
+
+async def test_an_administrator_disables_a_router_and_can_do_no_more(office):
+    ada = await office.admin()
+    await office.tunnel("add", name="site", public_key=new_key(), allowed_ips=["192.168.9.0/24"])
+    for name in ("site", "branch"):
+        await ada("disable", name=name)
+        for action in CHANGES_OF_A_PEER.keys() - {"disable"}:
+            with refused("routed"):
+                await ada(action, name=name, **CHANGES_OF_A_PEER[action])
+        assert (await office.peer(name))["state"] == "disabled"
+
+
+async def test_a_router_that_another_tunnel_has_too_is_not_disabled(office):
+    office.files["wg1"] = parse_tunnel_file(f"{WG1}[Peer]\nPublicKey = {BRANCH}\n")
+    with refused("shared"):
+        await (await office.admin())("disable", name="branch")
+
+
+async def test_staff_do_not_disable_a_router_of_their_own(office):
+    bob = await office.sign_in("bob")
+    name = (await bob.add_device("router"))["name"]
+    await office.tunnel("set", name=name, allowed_ips=["10.77.0.20/32", "192.168.9.0/24"])
+    with refused("not_allowed"):
+        await bob("disable", name=name)
 
 
 async def test_a_broken_file_of_another_tunnel_does_not_prevent_a_disable(office):

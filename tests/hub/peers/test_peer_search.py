@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from nefia.api.hub.tunnels import TunnelList
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_search import HubState, PeerSearch
+from nefia.hub.search import Search
 from nefia.state.records import PeerState
 
 WORDS = st.text("aSß", max_size=3)
@@ -40,7 +41,7 @@ def test_the_pages_hold_each_peer_that_passes_once_and_in_order(drawn, request):
     ]
     peers.sort(key=lambda peer: peer.cursor)
     connected = {f"key{at}" for at, each in enumerate(drawn) if each[-1]} | {"a stranger's"}
-    expected = [peer for peer in peers if peer.passes(request, 0)]
+    expected = [peer for peer in peers if peer.passes(request, Search.of(request.search), 0)]
     if request.connected:
         expected = [peer for peer in expected if peer.public_key in connected]
     if request.connected_first:

@@ -111,7 +111,8 @@ def _show_changed(setup: Setup, answer: Answer[api.PeerResult], state: str, more
 def list_peers(setup: Setup, /, **filters: Any) -> None:
     """Show the peers with their addresses and expiry, when each was last seen, and its traffic.
 
-    SEARCH is a part of a name, an owner, a group or an address, or a whole public key.
+    Each word of SEARCH is a part of a name, an owner, a group or an address, with or without
+    accents. SEARCH may also be a whole public key.
     """
     request = api.TunnelList(limit=MAX_PAGE_RECORDS, **filters)
     answer = all_pages(setup, request)
