@@ -5,11 +5,12 @@ import subprocess
 
 import pytest
 
+from nefia.cli.hub.forwarding_steps import MARK
 from tests.manual.pages import program
 
 SSH = """#!/bin/sh
 case $* in
-    *dpkg-deb*) if [ -e refusal ]; then cat refusal >&2; exit 2; fi ;;
+    *dpkg-deb*) if [ -e refusal ]; then cat refusal >&2; exit 2; fi; [ ! -e notes ] || cat notes ;;
     *apt-get*) touch upgraded ;;
     *--check*) if [ -e upgraded ] && [ -e faults ]; then cat faults >&2; exit 3; fi ;;
 esac
@@ -39,6 +40,16 @@ def test_no_option_overrides_the_check(tmp_path, options):
     assert done.returncode == 1
     assert "services[0].data" in done.stderr
     assert not (tmp_path / "upgraded").exists()
+
+
+@pytest.mark.parametrize("options", [(), ("--yes",)])
+def test_it_stops_for_a_step_that_only_the_operator_can_judge(tmp_path, options):
+    (tmp_path / "notes").write_text(f"{MARK} eth1 will no longer be forwarded.")
+    done = upgrade(tmp_path, *options)
+    assert "eth1" in done.stdout
+    assert (tmp_path / "upgraded").exists() == bool(options)
+    assert done.returncode == (0 if options else 1)
+    assert ("add --yes" in done.stderr) == (not options)
 
 
 def test_any_fault_at_the_end_fails_it(tmp_path):

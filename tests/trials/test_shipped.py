@@ -26,10 +26,8 @@ from tests.lab.machines.nspawn import NspawnMachine, base_image, nspawn
 from tests.lab.manual_hub import ManualHub
 from tests.lab.procedures import (
     MANUAL,
-    PUSH,
     VIRTUAL_IP,
     YAML,
-    edit,
     first_config,
     follower,
     form_cluster,
@@ -157,10 +155,7 @@ def hub(site: Site, package: Path, earlier_hub: ManualHub) -> ManualHub:
     before = elections(site)
     started = invocations(site)
     with watched(earlier_hub):
-        upgrade(site, package, "--yes")
-        first = site.machines[0]
-        edit(first, "    kind: command\n", "    kind: command\n    accept_local_data: []\n")
-        at_leisure(lambda: first.succeeds(PUSH), "all nodes know the key that status asks for")
+        upgrade(site, package)
     assert not started & invocations(site), "a daemon or a guard of the earlier package still runs"
     causes = [cause for term, cause in elections(site).items() if term not in before]
     assert ["transferred the leadership" in cause for cause in causes] == [True], causes
