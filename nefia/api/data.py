@@ -9,6 +9,7 @@ from msgspec import Meta, Struct
 from nefia.api.action import Local, Params, Read, ReadResult
 
 MAX_DIRECTORIES = 1000
+MAX_HOLDER_CHARACTERS = 255
 
 
 class AcceptedDirectory(Struct):
@@ -58,3 +59,5 @@ class DataAccept(Local[Accepted]):
     """The directories of each service in this node's nefia.yaml, which need not be loaded yet."""
     local: Annotated[dict[str, list[str]], Meta(max_length=MAX_DIRECTORIES)] = {}  # noqa: RUF012
     """The `accept_local_data` of those services."""
+    holder: Annotated[str, Meta(max_length=MAX_HOLDER_CHARACTERS)] = ""
+    """This node's id, to record new directories although other servers may have other files."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import secrets
 import shlex
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -14,15 +14,20 @@ import click
 from nefia.api.cluster import GetStatus
 from nefia.api.data import AcceptedDirectory, DataAccept, DataList, MarkedDirectory
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound, Permission
+from nefia.base.text import printable
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import reading_state
 from nefia.cli.output import line, show_data, show_table
 
 if TYPE_CHECKING:
+    from nefia.config import ServiceConfig
     from nefia.config.data_places import Place
 
 ACCEPT_SECONDS = 24 * 3600.0
 """A digest reads every byte of the data."""
+OF_SYSTEM = ("/usr", "/bin", "/sbin", "/lib", "/etc")
+"""Programs and settings, which each machine has. A link to them, as in a virtual environment,
+leaves no data behind."""
 
 
 @click.group(cls=Group)
@@ -47,9 +52,17 @@ def list_(setup: Setup) -> None:
 @data.command()
 @click.argument("paths", metavar="[DIRECTORY]...", nargs=-1, type=click.Path(readable=False))
 @click.option("--shared", is_flag=True, help="A DIRECTORY that nefia.yaml lacks is a share.")
+@click.option(
+    "--holder",
+    metavar="NODE",
+    default="",
+    help="This node's id. A first accept then takes its copy, whatever the other servers have.",
+)
 @click.option("--accept-loss", is_flag=True, help="Go on although newer data may be elsewhere.")
 @pass_setup
-def accept(setup: Setup, paths: Sequence[str], *, shared: bool, accept_loss: bool) -> None:
+def accept(
+    setup: Setup, paths: Sequence[str], *, shared: bool, holder: str, accept_loss: bool
+) -> None:
     """Declare that this node's directories have the services' data.
 
     Without a DIRECTORY, these are all `data` and `shared_data` of this node's nefia.yaml. If the
@@ -67,6 +80,8 @@ def accept(setup: Setup, paths: Sequence[str], *, shared: bool, accept_loss: boo
     new = [each for each in places if not _is_accepted(each, known.get(each.path), node_id)]
     for each in [] if paths else new:
         _require_mounted(each, known.get(each.path))
+    if not accept_loss:
+        _require_no_link_out(new, services, declared)
     token = secrets.token_hex(directories.TOKEN_BYTES)
     try:
         for each in new:
@@ -74,16 +89,14 @@ def accept(setup: Setup, paths: Sequence[str], *, shared: bool, accept_loss: boo
         marked = [MarkedDirectory(each.path, each.is_shared) for each in new]
         # An --accept-loss for one directory must not also give up another.
         layout = {} if paths else layout_of(declared)
-        request = DataAccept(marked, token, accept_loss, layout, local_data_of(services))
+        request = DataAccept(marked, token, accept_loss, layout, local_data_of(services), holder)
         left = setup.call(request, timeout=ACCEPT_SECONDS).left
     except NefiaError as error:
         for each in new if error.changed is False else ():
             with suppress(OSError):
                 directories.unmark(each, token)
         raise
-    for each in new:
-        with suppress(OSError):  # A share may have no attributes.
-            directories.remove_older_attributes(each.path, token)
+    _tidy_marks(places, new, token, known)
     if not (places or left):
         setup.has_changed = False  # The request had nothing to record.
         raise InvalidArgument(
@@ -98,6 +111,23 @@ def accept(setup: Setup, paths: Sequence[str], *, shared: bool, accept_loss: boo
         line(f"{each.path} {what}{'' if each in new else ', as before'}.")
     for path in left:
         line(f"The services leave {path}.")
+
+
+def _tidy_marks(
+    places: Sequence[Place],
+    new: Sequence[Place],
+    token: str,
+    known: Mapping[str, AcceptedDirectory],
+) -> None:
+    from nefia.services.data import directories
+
+    for each in places:
+        if each in new:
+            with suppress(OSError):  # A share may have no attributes.
+                directories.remove_older_attributes(each.path, token)
+        elif each.is_shared:
+            # Its token may be from an earlier release, or have lost its date in a copy.
+            directories.postdate(each, known[each.path].token)
 
 
 def _chosen(places: Sequence[Place], paths: Sequence[str], *, shared: bool) -> list[Place]:
@@ -136,6 +166,37 @@ def _require_mounted(place: Place, record: AcceptedDirectory | None) -> None:
             hint="mount it. Only if its data is lost for good, run nefia data accept "
             f"--accept-loss {shlex.quote(place.path)}",
         )
+
+
+def _require_no_link_out(
+    new: Sequence[Place], services: Sequence[ServiceConfig], declared: Mapping[str, list[Place]]
+) -> None:
+    """Raise Conflict for a link whose target a move or a failover would leave behind."""
+    from nefia.config.data_places import local_data_of
+    from nefia.config.kinds import kind_of
+    from nefia.config.schema.service_base import SCRATCH
+    from nefia.services.data import directories
+
+    allowed = [*SCRATCH, *OF_SYSTEM, *(each.path for each in new)]
+    allowed += [each.path for its in declared.values() for each in its]
+    allowed += [path for paths in local_data_of(services).values() for path in paths]
+    allowed += [path for service in services for path in service.all_files]
+    in_containers = [
+        it for each in services if kind_of(each).has_own_root for it in declared[each.name]
+    ]
+    for place in (each for each in new if each not in in_containers):
+        try:
+            found = directories.link_that_leaves(place.path, allowed)
+        except OSError:
+            continue  # `_mark` says why the directory cannot be used.
+        if found:
+            link, target = map(printable, found)
+            raise Conflict(
+                f"{link} leads to {target}, which is in no declared directory, so a failover or "
+                "a move would leave it behind",
+                hint="move it in place of the link, or name its directory in the service's data, "
+                "shared_data or accept_local_data too. If it is code, list it in files:",
+            )
 
 
 def _mark(place: Place, token: str) -> None:

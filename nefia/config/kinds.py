@@ -99,6 +99,8 @@ class ConfigKind:
     data_directory: Callable[[str, bool], str | None] = lambda name, creates: name
     """Returns the directory behind a name in `data` or `shared_data`, or None if there is nothing
     to verify. The second argument says whether a missing volume is created."""
+    has_own_root: bool = False
+    """Its programs see another file system than the machine's, so a link leads elsewhere."""
     may_mount: bool = False
     """Its start may mount or create a directory that a later service works in."""
     needs_only_kernel: bool = False
@@ -158,6 +160,7 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
                 images=partial(compose.images, service),
                 unbuilt=partial(compose.unbuilt, service),
                 data_directory=partial(compose.data_directory, service),
+                has_own_root=True,
             )
         case ReactorConfig():
             return ConfigKind(

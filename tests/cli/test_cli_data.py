@@ -3,6 +3,7 @@
 import errno
 import json
 import os
+from pathlib import Path
 
 import pytest
 
@@ -139,3 +140,56 @@ def test_the_list_shows_holders_and_void_records(machine):
     assert head == ["DIRECTORY", "HOLDER", "STATE"]
     assert rows == [["/a", "node-2", "void"], ["/b", "(shared)", "accepted"]]
     assert len(json.loads(run("data", "list", "-o", "json").stdout)["directories"]) == 2
+
+
+def test_the_holder_is_passed_on(machine):
+    assert machine.accept("--holder", "node-1").exit_code == 0
+    assert (machine.asked.holder, machine.asked.accept_loss) == ("node-1", False)
+
+
+@pytest.mark.parametrize("place", ["rows", "uploads"])
+@pytest.mark.parametrize("target", ["/srv/real/db", "../" * 20 + "srv/real/db"])
+@pytest.mark.parametrize("key", ["accept_local_data", "files"])
+def test_a_link_that_leaves_the_declared_directories_is_refused(machine, place, target, key):
+    below = Path(getattr(machine, place).path, "below")
+    below.mkdir()
+    (below / "db").symlink_to(target)
+
+    refused = machine.accept("--holder", "node-1")
+
+    assert refused.exit_code != 0
+    assert f"{below}/db leads to /srv/real/db" in refused.stderr
+    assert machine.records == {}
+    assert os.listdir(machine.uploads.path) in ([], ["below"])
+
+    places = {"data": [machine.rows.path], "shared_data": [machine.uploads.path]}
+    machine.declare(**places, **{key: ["/srv/real"]})
+    assert machine.accept().exit_code == 0
+
+
+@pytest.mark.parametrize("target", ["rows-2", "../uploads", "/usr/bin/python3", "/run/db.sock"])
+def test_other_links_leave_no_data_behind(machine, monkeypatch, target):
+    monkeypatch.setattr("nefia.config.schema.service_base.SCRATCH", ("/run",))
+    Path(machine.rows.path, "link").symlink_to(target)
+    assert machine.accept().exit_code == 0
+
+
+def test_an_accepted_loss_includes_what_a_link_leads_to(machine):
+    Path(machine.rows.path, "db").symlink_to("/srv/real/db")
+    assert machine.accept("--accept-loss").exit_code == 0
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root may run a project")
+def test_a_containers_link_means_nothing_on_the_machine(machine):
+    Path(machine.rows.path, "current").symlink_to("/data/releases/3")
+    machine.declare(kind="compose", file="/srv/shop/compose.yaml", data=[machine.rows.path])
+    machine.file.write_text(machine.file.read_text().replace('"run": ["true"], ', ""))
+    assert machine.accept().exit_code == 0
+
+
+def test_a_repeated_accept_postdates_the_token_that_0_10_0_has_made(machine):
+    machine.accept()
+    [token] = Path(machine.uploads.path).iterdir()
+    os.utime(token, (0, 0))
+    assert machine.accept(machine.uploads.path).exit_code == 0
+    assert token.stat().st_mtime > token.stat().st_ctime

@@ -126,8 +126,8 @@ DATA_MUTANTS = (
     _mutant(
         "a recovery needs no --accept-loss",
         ACCEPTANCE,
-        "elif record.is_void:",
-        "elif False:",
+        "        if record.is_void:",
+        "        if False:",
         "after_a_restore_or_a_recovery_the_service_waits",
     ),
     _mutant(
@@ -139,7 +139,7 @@ DATA_MUTANTS = (
     ),
     _mutant(
         "a first accept passes over another node's files",
-        ACCEPTANCE,
+        "nefia/services/data/other_copies.py",
         "if seen.has_other_files:",
         "if False:",
         "a_first_accept_passes_over_no_other_nodes_files",

@@ -29,6 +29,7 @@ from nefia.raft.configuration import RECOVERED, Note
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry, HardState
 from nefia.raft.timing import first_of_next_epoch
+from nefia.services.data.directories import Extent
 from nefia.services.factory import ServiceFactory
 from nefia.storage.snapshot.backup import Summary
 from tests.node.cluster import Cluster, PausableClock
@@ -78,6 +79,10 @@ class Directories:
 
     async def has_files(self, path):
         return bool(self.at(path).content)
+
+    async def extent(self, path):
+        content = self.at(path).content
+        return Extent(len(content), 1024 * len(content), changed_at=max(content, default=0))
 
     async def digest(self, path):
         content = self.at(path).content
@@ -195,7 +200,7 @@ class DataSite(Cluster):
         self.services[name] = services
         await self.run_in(self.up[name], lambda: self.factories[name].reload(services))
 
-    async def accept(self, name, path, *, accept_loss=False, services=()):
+    async def accept(self, name, path, *, accept_loss=False, services=(), holder=""):
         """Do what `nefia data accept` does: with `path`, or with these services in nefia.yaml."""
         layout = layout_of(places_by_service(services))
         token = self.random.randbytes(16).hex()
@@ -203,6 +208,7 @@ class DataSite(Cluster):
         if accept_loss and path:
             self.with_loss[kind_at(path)].add(self.machines[name].at(path).content)
         params = {"directories": marked, "services": layout, "accept_loss": accept_loss}
+        params["holder"] = holder
         try:
             await self.ask(
                 name, "data_accept", token=token, local=local_data_of(services), **params

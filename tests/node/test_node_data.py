@@ -218,7 +218,7 @@ async def test_a_first_accept_passes_over_no_other_nodes_files(nursery):
     assert "n3 has other files" in await refusal(site.accept("n1", ROWS))
     site.crash("n3")
     assert "n3 may have data" in await refusal(site.accept("n1", ROWS))
-    await site.accept("n1", ROWS, accept_loss=True)
+    await site.accept("n1", ROWS, holder="n1")
 
 
 @pytest.mark.release

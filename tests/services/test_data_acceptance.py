@@ -13,9 +13,11 @@ from nefia.api.remarks.causes import FailedCheck
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import NoLeader, PeerUnreachable, Permission
 from nefia.config.data_places import Place, layout_of, places_by_service
+from nefia.net.call import UnknownCall
 from nefia.raft.timing import first_of_next_epoch
 from nefia.services.data.acceptance import Acceptance
 from nefia.services.data.keeper import CHECK, SWITCHOVER_SECONDS, DataKeeper
+from nefia.services.data.other_copies import INSPECT
 from nefia.state.cluster.data import USES, all_records, uses_of, void_after_recovery
 from nefia.state.cluster.placement import STOPPED
 from nefia.state.commands import Remember
@@ -76,13 +78,15 @@ class Node:
         self.keeper.configure(services)
         self.member_health.own.services = [each.name for each in services]
 
-    async def accept(self, path, *, accepts_loss=False, services=(), is_marked=True):
+    async def accept(self, path, *, accepts_loss=False, services=(), is_marked=True, holder=""):
         token = f"{self.machine.applied_index}-{self.node_id}"
         place = Place(path, is_shared=path == UPLOADS)
         if is_marked:
             self.disk.at(path).tokens.add((place.is_shared, token))
         layout = layout_of(places_by_service(services))
-        return await self.acceptance.accept([place], token, layout, {}, accepts_loss=accepts_loss)
+        return await self.acceptance.accept(
+            [place], token, layout, {}, accepts_loss=accepts_loss, holder=holder
+        )
 
     def _status(self):
         return [SimpleNamespace(name=name, state=state) for name, state in self.states.items()]
@@ -177,8 +181,62 @@ class TestTheFirstAccept:
         assert site.holders() == {ROWS: "n3"}
 
     async def test_the_leaders_own_files_need_not_be_the_newest(self, site):
-        site.n1.disk.at(ROWS).content = site.n2.disk.at(ROWS).content = (1,)
+        site.n1.disk.at(ROWS).content = (1,)
+        site.n2.disk.at(ROWS).content = (2,)
         assert "n2 has other files" in await refusal(site.n1.accept(ROWS))
+
+    async def test_it_shows_each_copy_and_goes_on_with_the_holder(self, site):
+        site.n1.disk.at(ROWS).content = (60,)
+        site.n2.disk.at(ROWS).content = (60, 7200)
+        site.down.add("n3")
+        said = await refusal(site.n2.accept(ROWS))
+        _, own, first, third = said.splitlines()
+        assert all(each in own for each in ("n2", "2KiB", "02:00:00"))
+        assert all(each in first for each in ("n1", "1KiB", "00:01:00"))
+        assert "n3 may have data" in third
+        assert "--holder n2" in said
+        assert "--accept-loss" not in said
+
+        assert "this node is n1" in await refusal(site.n1.accept(ROWS, holder="n2"))
+        await site.n2.accept(ROWS, holder="n2")
+        assert site.holders() == {ROWS: "n2"}
+        assert "--accept-loss" not in site.events[-1][1]
+
+    async def test_the_holder_overrides_no_record_and_no_recovery(self, pinned):
+        assert "--accept-loss" in await refusal(pinned.n3.accept(ROWS, holder="n3"))
+        pinned.load(SHOP, OTHER)
+        pinned.n1.term = first_of_next_epoch(1)
+        assert "--accept-loss" in await refusal(pinned.n1.accept("/srv/other", holder="n1"))
+
+    @pytest.mark.parametrize("path", [ROWS, UPLOADS])
+    async def test_an_exact_copy_needs_no_flag(self, site, path):
+        site.n1.disk.is_mounted = False
+        site.n1.disk.at(path).content = site.n2.disk.at(path).content = (1, 2)
+        site.n1.states = {"shop": "stopped", "files": "stopped", "vip": "running"}
+        await site.n2.accept(path, services=[SHOP, FILES])
+        assert [*site.holders()] == [path]
+
+    @pytest.mark.parametrize("services", [[SHOP], []])
+    async def test_no_copy_is_exact_while_its_service_may_write(self, site, services):
+        site.n1.disk.at(ROWS).content = site.n2.disk.at(ROWS).content = (1, 2)
+        site.n1.states = {"shop": "running"}
+        assert "n1 has other files" in await refusal(site.n2.accept(ROWS, services=services))
+
+    async def test_a_member_of_0_10_0_cannot_be_compared(self, site):
+        async def unknown(peer, request):
+            raise UnknownCall("n1")
+
+        site.n1._handlers[INSPECT.number] = unknown
+        site.n1.disk.at(ROWS).content = site.n2.disk.at(ROWS).content = (1, 2)
+        assert "n1 has other files" in await refusal(site.n2.accept(ROWS))
+
+    async def test_an_unreadable_directory_is_no_copy(self, site):
+        async def refused(path):
+            raise Permission("denied")
+
+        site.n1.disk.at(ROWS).content = site.n2.disk.at(ROWS).content = (1, 2)
+        site.n2.disk.extent = refused
+        assert "n1 has other files" in await refusal(site.n2.accept(ROWS))
 
     async def test_an_absent_node_may_have_some(self, site):
         site.down.add("n3")

@@ -160,3 +160,39 @@ assert has_mark(place, {TOKEN!r})
     squashed = ["setpriv", "--bounding-set=-dac_override,-dac_read_search"]
     subprocess.run([*squashed, sys.executable, "-c", script], check=True)
     assert (tmp_path / directories.token_file(TOKEN)).stat().st_uid == 65534
+
+
+@pytest.mark.parametrize("is_of_0_10_0", [False, True])
+@pytest.mark.parametrize("test", ["-mtime +14", "-type f -mmin +60", "-atime +14"])
+def test_a_clean_up_by_age_leaves_the_token_of_a_share_alone(shop, test, is_of_0_10_0):
+    if not shutil.which("faketime"):
+        pytest.skip("needs faketime")
+    share = Place(str(shop), is_shared=True)
+    token = shop / directories.token_file(TOKEN)
+    if is_of_0_10_0:
+        token.touch(0o444)
+        assert directories.has_mark(share, TOKEN)
+        directories.postdate(share, TOKEN)
+    else:
+        directories.mark(share, TOKEN)
+    token.read_bytes()  # As a backup does.
+
+    clean_up = ["find", shop, "-mindepth", "1", *test.split(), "-delete"]
+    environment = os.environ | {"NO_FAKE_STAT": "1"}
+    subprocess.run(["faketime", "+30 days", *clean_up], env=environment, check=True)
+
+    assert not (shop / "db").exists()
+    assert directories.has_mark(share, TOKEN)
+
+
+def test_so_does_one_of_empty_files(shop):
+    share = Place(str(shop), is_shared=True)
+    directories.mark(share, TOKEN)
+    subprocess.run(["find", shop, "-empty", "-delete"], check=True)
+    assert directories.has_mark(share, TOKEN)
+
+
+def test_the_extent_has_the_files_and_not_the_token(shop):
+    directories.mark(Place(str(shop), is_shared=True), TOKEN)
+    os.utime(shop / "db", (0, 4_000_000_000))
+    assert directories.extent(str(shop)) == directories.Extent(2, 11, 4_000_000_000)

@@ -35,6 +35,11 @@ class DataActions:
         log_request(request)
         places = [Place(each.path, each.is_shared) for each in request.directories]
         left = await self._acceptance().accept(
-            places, request.token, request.services, request.local, accepts_loss=request.accept_loss
+            places,
+            request.token,
+            request.services,
+            request.local,
+            accepts_loss=request.accept_loss,
+            holder=request.holder,
         )
         return api.Accepted(left)

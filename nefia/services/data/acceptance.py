@@ -22,12 +22,14 @@ from nefia.api.history import DataAccepted
 from nefia.api.remarks.data import DataLeft
 from nefia.base.caller import caller_user, set_caller
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NoLeader
-from nefia.base.text import listed
+from nefia.base.text import listed, printable
 from nefia.config.data_places import Place, layout_of
 from nefia.net.call import Call
 from nefia.node.node import Node
 from nefia.raft.timing import epoch_of
+from nefia.services.data.disk import DIGEST_SECONDS
 from nefia.services.data.keeper import DataKeeper
+from nefia.services.data.other_copies import ASK_SECONDS, OtherCopies
 from nefia.state.cluster.data import (
     DataRecord,
     Layout,
@@ -38,9 +40,7 @@ from nefia.state.cluster.data import (
 )
 from nefia.state.commands import Remember
 
-ASK_SECONDS = 15.0
 CATCH_UP_SECONDS = 2.0
-DIGEST_SECONDS = 6 * 3600.0
 MAX_REQUEST_BYTES = 512 * 1024
 
 
@@ -50,17 +50,6 @@ class Basis:
     """The services that use the directories."""
     digest: str
     """See `basis_of`."""
-
-
-@frozen
-class Look:
-    place: Place
-    token: str
-
-
-@frozen
-class Seen:
-    has_other_files: bool
 
 
 @frozen
@@ -92,7 +81,6 @@ class Recorded:
     pass
 
 
-LOOK = Call(110, Look, Seen, witness_may_ask=False)
 COMPARE = Call(111, Compare, Digest, max_bytes=16 * 1024, witness_may_ask=False, waits=True)
 RECORD = Call(
     112,
@@ -111,7 +99,7 @@ class Acceptance:
         self._node = node
         self._keeper = keeper
         self._disk = keeper.disk
-        node.calls.serve(LOOK, self._look)
+        self._other_copies = OtherCopies(node, keeper.disk)
         node.calls.serve(COMPARE, self._compare)
         node.calls.serve(RECORD, self._record)
 
@@ -123,11 +111,14 @@ class Acceptance:
         local: dict[str, list[str]],
         *,
         accepts_loss: bool,
+        holder: str = "",
     ) -> list[str]:
-        """Return the directories that the services leave by `layout`, which may be empty."""
+        """Return the directories that the services leave by `layout`, which may be empty.
+
+        `holder` is the node whose copy the operator has chosen for a first accept.
+        """
         node = self._node
-        if not node.may_lead:
-            raise InvalidArgument("a witness runs no service", hint="run this on a server")
+        self._require_right_node(holder)
         declared = await self._keeper.declared()
         lease = node.machine.service_lease
         local = {name: local[name] for name in layout if name in local}
@@ -144,6 +135,7 @@ class Acceptance:
         if accepts_loss and left:
             await self._require_no_second_loss(places)
         copies = set() if accepts_loss else await self._copies_of(left, layout, basis)
+        first = []
         for place in places:
             if not await self._disk.has_mark(place, token):
                 raise Conflict(
@@ -152,9 +144,17 @@ class Acceptance:
                 )
             known = self._keeper.record_of(place.path)
             is_new_copy = place.path in copies and (known is None or known.is_void)
-            if not (accepts_loss or is_new_copy):
-                is_declared = any(place.path in each for each in loaded.values())
-                await self._require_no_loss(place, token, basis, is_declared=is_declared)
+            if accepts_loss or is_new_copy:
+                continue
+            if known is not None:
+                await self._require_no_loss(place.path, known, basis)
+                continue
+            is_declared = any(place.path in each for each in loaded.values())
+            if is_declared and epoch_of(node.term) > 0:
+                raise _loss(f"a recovery may have lost the record of {place.path}")
+            first.append(place)
+        if not holder:
+            await self._require_no_other_data(first, token, layout)
         user = caller_user()
         record = Record(tuple(places), token, basis, accepts_loss, user, layout, local, left)
         if node.leads:
@@ -164,6 +164,16 @@ class Acceptance:
         else:
             raise NoLeader("this node knows no leader", hint="see nefia why")
         return sorted(left_paths)
+
+    def _require_right_node(self, holder: str) -> None:
+        node = self._node
+        if not node.may_lead:
+            raise InvalidArgument("a witness runs no service", hint="run this on a server")
+        if holder not in ("", node.node_id):
+            raise InvalidArgument(
+                f"--holder names {printable(holder)}, but this node is {node.node_id}",
+                hint="run this on the server with the right data",
+            )
 
     def _require_one_holder(self, places: Sequence[Place], declared: Sequence[Place]) -> None:
         """All services run on one node, so data on two nodes would leave one of them waiting."""
@@ -229,49 +239,33 @@ class Acceptance:
                 copies.update(equal)
         return copies
 
-    async def _require_no_loss(
-        self, place: Place, token: str, basis: Basis, *, is_declared: bool
-    ) -> None:
-        path = place.path
-        record = self._keeper.record_of(path)
-        if record is None:
-            await self._require_no_other_data(place, token, is_declared=is_declared)
-        elif record.is_left:
+    async def _require_no_loss(self, path: str, record: DataRecord, basis: Basis) -> None:
+        if record.is_left:
             raise _loss(f"its services have left {path}, so it may be outdated")
-        elif record.is_void:
+        if record.is_void:
             raise _loss(f"the cluster was recovered or restored, so {path} may be outdated")
-        elif record.holder not in ("", self._node.node_id):
+        if record.holder not in ("", self._node.node_id):
             await self._require_copy(path, record.holder, basis)
         elif not await self._has_token(path, record):
             raise _loss(f"{path} is not the directory that was accepted", "mount that one")
 
-    async def _require_no_other_data(self, place: Place, token: str, *, is_declared: bool) -> None:
+    async def _require_no_other_data(
+        self, places: Sequence[Place], token: str, layout: Layout
+    ) -> None:
         """A first `accept` must not pass over what the service has written on another node.
 
-        That holds on the leader too: a switchover, as in an upgrade, may just have left the data.
+        The error has all directories, since `--holder` then chooses this node's copy of each.
         """
-        node = self._node
-        if is_declared and epoch_of(node.term) > 0:
-            raise _loss(f"a recovery may have lost the record of {place.path}")
-        for peer in sorted(node.configuration.ids - {node.node_id}):
-            report = node.member_health.report_of(peer)
-            if report and not report.may_lead:
-                continue
-            try:
-                seen = await node.calls.ask(peer, LOOK, Look(place, token), ASK_SECONDS)
-            except NefiaError as error:
-                why = f"{peer} may have data in {place.path}: {error.message}"
-                raise _loss(why, "run this once that node answers") from None
-            if seen.has_other_files:
-                raise _loss(
-                    f"{peer} has other files in {place.path}, so the service may have run there",
-                    "compare the servers' copies, and run this on the one with the right data",
-                )
-
-    async def _look(self, _peer: str, look: Look) -> Seen:
-        if look.place.is_shared and await self._disk.has_mark(look.place, look.token):
-            return Seen(has_other_files=False)
-        return Seen(await self._disk.has_files(look.place.path))
+        lines = []
+        for place in places:
+            users = [name for name, paths in layout.items() if place.path in paths]
+            lines += await self._other_copies.doubts(place, token, users)
+        if lines:
+            raise Conflict(
+                "\n  ".join(["the right data may be on another server:", *lines]),
+                hint="run this on the server with the right data. If that is this one, add "
+                f"--holder {shlex.quote(self._node.node_id)}",
+            )
 
     async def _original(self, path: str, basis: Basis) -> str:
         """Return the digest of the accepted directory, to which no service may write any more."""

@@ -1,14 +1,16 @@
 """Marks and reads the directories of the services' data. Every function blocks, or raises OSError.
 
 A directory of `data` gets its token as an extended attribute. A file would make `initdb` refuse the
-directory, and an interrupted rsync would have copied it first. A share gets an empty file with the
-token in its name, since NFS may have no attributes.
+directory, and an interrupted rsync would have copied it first. A share gets a file with the
+token in its name, since NFS may have no attributes. Clean-ups such as `find -mtime +14 -delete` or
+`find -empty -delete` must leave that file alone, so it has some text and a date in the future.
 
 The service's user owns these directories, so nothing here follows a link inside them.
 """
 
 from __future__ import annotations
 
+import calendar
 import errno
 import grp
 import hashlib
@@ -16,11 +18,13 @@ import os
 import pwd
 import re
 import stat
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
+
+from attrs import frozen
 
 from nefia.base import linux
 from nefia.config.data_places import Place
@@ -29,7 +33,21 @@ T = TypeVar("T")
 
 TOKEN_BYTES = 16
 _TOKEN_FILE = re.compile(r"\.nefia-[0-9a-f]{32}")
+_TOKEN_TEXT = b"nefia starts a service on this share only while it finds this file. Keep it.\n"
+_TOKEN_MODIFIED_AT = calendar.timegm((2100, 1, 1, 0, 0, 0))
+_TOKEN_READ_AT = _TOKEN_MODIFIED_AT + 24 * 3600
+"""Under `relatime`, a backup's read leaves this time alone only if it is the later one."""
 _BLOCK_BYTES = 1024 * 1024
+
+
+@frozen
+class Extent:
+    """What tells a used directory from a fresh one at a glance."""
+
+    files: int
+    size_bytes: int
+    changed_at: int
+    """The newest time of modification of a file, in seconds since 1970."""
 
 
 def _attribute(path: str, token: str) -> str:
@@ -73,6 +91,7 @@ def mark(place: Place, token: str) -> None:
 
     def create(directory: int) -> None:
         with _opened(token_file(token), os.O_WRONLY | os.O_CREAT | os.O_EXCL, directory) as file:
+            os.write(file, _TOKEN_TEXT)
             linux.syncfs(file)
 
     flags = os.O_PATH if place.is_shared else os.O_RDONLY
@@ -83,6 +102,16 @@ def mark(place: Place, token: str) -> None:
         else:
             os.setxattr(directory, _attribute(place.path, token), b"1")
             linux.syncfs(directory)
+    if place.is_shared:
+        postdate(place, token)
+
+
+def postdate(share: Place, token: str) -> None:
+    """Date a share's token in the future, if the file server lets anybody set a time."""
+    times = _TOKEN_READ_AT, _TOKEN_MODIFIED_AT
+    set_times = partial(os.utime, token_file(token), times, follow_symlinks=False)
+    with suppress(OSError):
+        _in_share(share.path, lambda directory: set_times(dir_fd=directory))
 
 
 def _require_own_links(path: str, directory: int) -> None:
@@ -129,6 +158,41 @@ def has_files(path: str) -> bool:
     if not os.path.isdir(path):
         return False
     return any(not stat.S_ISDIR(found.st_mode) for _, _, found in _entries(path))
+
+
+def extent(path: str, on_progress: Callable[[], None] = lambda: None) -> Extent:
+    """Measure the regular files at or below `path`, without the tokens."""
+    files = 0
+    size_bytes = 0
+    changed_at = 0
+    for _, _, found in _entries(path):
+        on_progress()
+        if stat.S_ISREG(found.st_mode):
+            files += 1
+            size_bytes += found.st_size
+            changed_at = max(changed_at, int(found.st_mtime))
+    return Extent(files, size_bytes, changed_at)
+
+
+def link_that_leaves(path: str, allowed: Sequence[str]) -> tuple[str, str] | None:
+    """Return a link below `path` and its real target, if that is in none of `allowed`.
+
+    A copy of the directory would have the link, but not the data behind it. What cannot be read,
+    or vanishes meanwhile, is passed over: a service may be running.
+    """
+    tops = [os.path.realpath(each) for each in allowed]
+
+    def search(top: int) -> tuple[str, str] | None:
+        os.close(os.open(".", os.O_RDONLY, dir_fd=top))  # `os.walk` would hide a refusal.
+        for below, directories, files in os.walk(path):
+            for link in (os.path.join(below, name) for name in sorted([*directories, *files])):
+                if os.path.islink(link):
+                    target = Path(os.path.realpath(link))
+                    if not any(map(target.is_relative_to, tops)):
+                        return link, str(target)
+        return None
+
+    return _in_share(path, search)
 
 
 def digest(path: str, on_progress: Callable[[], None] = lambda: None) -> str:

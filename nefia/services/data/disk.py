@@ -19,6 +19,8 @@ from nefia.services.data import directories
 T = TypeVar("T")
 
 LOOK_SECONDS = 5.0
+DIGEST_SECONDS = 6 * 3600.0
+"""How long a member waits for another to read a whole directory."""
 
 
 class Disk:
@@ -42,6 +44,9 @@ class Disk:
 
     async def has_files(self, path: str) -> bool:
         return await self._look(path, partial(directories.has_files, path))
+
+    async def extent(self, path: str) -> directories.Extent:
+        return await in_thread(directories.extent, path, trio.from_thread.check_cancelled)
 
     async def digest(self, path: str) -> str:
         return await in_thread(directories.digest, path, trio.from_thread.check_cancelled)

@@ -1,0 +1,143 @@
+"""Asks the other servers what they have in a directory that the cluster does not know yet.
+
+Suppose that Debian has started an empty PostgreSQL on each machine, and that node-1's has the
+orders. A first `nefia data accept` on node-2 would pin an empty database. nefia cannot tell which
+copy is the right one, so it shows them all, and the operator names the holder. That gives no data
+up, and so does not take `--accept-loss`, which must not become a habit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from attrs import frozen
+
+from nefia.base.errors import NefiaError
+from nefia.base.feature_levels import TRIALS_LEVEL
+from nefia.base.text import format_second, format_size
+from nefia.config.data_places import Place
+from nefia.net.call import Call
+from nefia.node.node import Node
+from nefia.services.data.directories import Extent
+from nefia.services.data.disk import DIGEST_SECONDS, Disk
+
+ASK_SECONDS = 15.0
+LATEST_SECOND = 2**37
+"""A file may have any time, but a date ends with the year 9999."""
+
+
+@frozen
+class Look:
+    place: Place
+    token: str
+
+
+@frozen
+class Seen:
+    has_other_files: bool
+
+
+@frozen
+class Inspect:
+    path: str
+    services: tuple[str, ...]
+    """The services that use the directory. Empty if any may."""
+    size_bytes: int
+    """The size of the asking node's copy."""
+
+
+@frozen
+class Copy:
+    extent: Extent
+    digest: str
+    """Empty if the size already differs, or if a service may still write to the copy."""
+
+
+LOOK = Call(110, Look, Seen, witness_may_ask=False)
+INSPECT = Call(
+    113, Inspect, Copy, level=TRIALS_LEVEL, max_bytes=16 * 1024, witness_may_ask=False, waits=True
+)
+
+
+class OtherCopies:
+    def __init__(self, node: Node, disk: Disk) -> None:
+        self._node = node
+        self._disk = disk
+        node.calls.serve(LOOK, self._look)
+        node.calls.serve(INSPECT, self._inspect)
+
+    async def doubts(self, place: Place, token: str, services: Sequence[str]) -> list[str]:
+        """Return a line on each server that may have other data, after one on this node's copy.
+
+        The leader has to ask too: a switchover, as in an upgrade, may just have left the data.
+        """
+        lines = []
+        with_files = []
+        for peer in self._other_servers():
+            try:
+                seen = await self._node.calls.ask(peer, LOOK, Look(place, token), ASK_SECONDS)
+            except NefiaError as error:
+                lines.append(f"{peer} may have data in {place.path}: {error.message}")
+            else:
+                if seen.has_other_files:
+                    with_files.append(peer)
+        if not (lines or with_files):
+            return []
+        try:
+            own = await self._disk.extent(place.path)
+            asked = Inspect(place.path, tuple(services), own.size_bytes)
+            lines += await self._unequal(with_files, asked)
+            described = _described(own)
+        except NefiaError as error:
+            lines += [f"{peer} has other files in {place.path}" for peer in with_files]
+            described = f"it cannot be read: {error.message}"
+        if not lines:
+            return []
+        return [f"{self._node.node_id} (this node) has {place.path}: {described}", *sorted(lines)]
+
+    def _other_servers(self) -> list[str]:
+        node = self._node
+        others = sorted(node.configuration.ids - {node.node_id})
+        reports = {each: node.member_health.report_of(each) for each in others}
+        return [each for each, report in reports.items() if not report or report.may_lead]
+
+    async def _unequal(self, peers: Sequence[str], asked: Inspect) -> list[str]:
+        """Return a line on each peer whose files are no verified copy. Raises NefiaError."""
+        lines = []
+        own_digest = ""
+        for peer in peers:
+            other_files = f"{peer} has other files in {asked.path}"
+            try:
+                copy = await self._node.calls.ask(peer, INSPECT, asked, DIGEST_SECONDS)
+            except NefiaError as error:
+                lines.append(f"{other_files}, which cannot be compared: {error.message}")
+                continue
+            if copy.digest and not own_digest:
+                own_digest = await self._disk.digest(asked.path)
+            if not copy.digest or copy.digest != own_digest:
+                lines.append(f"{other_files}: {_described(copy.extent)}")
+        return lines
+
+    async def _look(self, _peer: str, look: Look) -> Seen:
+        if look.place.is_shared and await self._disk.has_mark(look.place, look.token):
+            return Seen(has_other_files=False)
+        return Seen(await self._disk.has_files(look.place.path))
+
+    async def _inspect(self, _peer: str, asked: Inspect) -> Copy:
+        extent = await self._disk.extent(asked.path)
+        if extent.size_bytes != asked.size_bytes or self._may_write(asked.services):
+            return Copy(extent, digest="")
+        return Copy(extent, await self._disk.digest(asked.path))
+
+    def _may_write(self, services: Sequence[str]) -> bool:
+        """A copy that is equal now would be outdated by the time of the push."""
+        active = {each.name for each in self._node.services.status() if each.state != "stopped"}
+        return bool(active.intersection(services) if services else active)
+
+
+def _described(extent: Extent) -> str:
+    if not extent.files:
+        return "no files"
+    files = "1 file" if extent.files == 1 else f"{extent.files} files"
+    last_change = format_second(min(extent.changed_at, LATEST_SECOND))
+    return f"{format_size(extent.size_bytes)} in {files}, last changed at {last_change}"
