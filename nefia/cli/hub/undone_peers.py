@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from base64 import b64decode
+from typing import TYPE_CHECKING
 
 from nefia.api.cluster import SnapshotRecords
 from nefia.base.errors import NefiaError
@@ -10,14 +11,17 @@ from nefia.cli.framework import Setup
 from nefia.cli.old_daemon import status_before_upgrade
 from nefia.cli.paging import all_pages
 from nefia.cli.snapshot import named
-from nefia.config import Config
-from nefia.config.schema.services import WireguardConfig
-from nefia.state.codec import RECORDS
-from nefia.state.records import TunnelPeer
+
+if TYPE_CHECKING:
+    from nefia.config import Config
 
 
 def notes_on_undone_peers(setup: Setup, config: Config) -> list[str]:
     """Ask the daemon that has not been upgraded yet. Its `snapshot_records` has the peers too."""
+    from nefia.config.schema.services import WireguardConfig
+    from nefia.state.codec import RECORDS
+    from nefia.state.records import TunnelPeer
+
     has_tunnel = any(isinstance(each, WireguardConfig) for each in config.services)
     if not has_tunnel or status_before_upgrade(setup) is None:
         return []
