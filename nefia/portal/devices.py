@@ -222,8 +222,7 @@ async def rename(visit: Visit) -> Response:
             # By its key, since a retry would not find the old name.
             key = visit.form["key"]
             name = visit.name(MAX_PEER_NAME_CHARACTERS)
-            keep_key = bool(visit.form["keep_key"])
-            renamed = await visit.site.ask(api.PortalRename(visit.secret, key, name, keep_key))
+            renamed = await visit.site.ask(api.PortalRename(visit.secret, key, name))
             return _done(visit, renamed, "renamed")
     device = (await _shown(visit)).device
     return visit.page("rename", device=device, form=visit.editor(name=device.label), wrong=wrong)

@@ -93,7 +93,7 @@ def test_a_new_key_survives_a_failover_and_a_rollback(tmp_path):
         site.cluster.lead_with(first)
         site.serving()
         third.type("nefia tunnel add backdoor")
-        third.type("nefia tunnel invite guest")
+        third.type("nefia tunnel invite guest --owner guest")
         third.type("nefia portal login thief")
         second.type("nefia portal login honest")
         third.kill()

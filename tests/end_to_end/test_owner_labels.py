@@ -85,24 +85,20 @@ def a_leaver_who_is_only_a_label(desk: Desk) -> None:
     assert not desk.old_file_works()
 
 
-def a_leaver_who_is_only_a_login_or_a_name(desk: Desk) -> None:
+def a_leaver_who_is_only_a_login(desk: Desk) -> None:
     desk.does("person add 'Yara Nix'")
     desk.does("tunnel add pc-30")
     desk.does("tunnel set pc-30 --owner ynix@example.com")
     desk.hands_out("yaras-phone")
-    desk.fails("person remove 'Yara Nix'", "pc-30, yaras-phone")
-    desk.sees_it_work()
+    desk.fails("person remove 'Yara Nix'", "pc-30")
     desk.does("tunnel remove pc-30")
-    desk.does("tunnel disable yaras-phone")
     desk.does("person remove 'Yara Nix'")
-    desk.fails("tunnel enable yaras-phone", "may be a device of Yara Nix")
-    assert not desk.old_file_works()
+    desk.sees_it_work()  # It is a machine, whatever its name.
 
 
 def an_expired_loaner(desk: Desk) -> None:
     desk.hands_out("tim --owner Tim --expires 1s")
     desk.sees_it_expire("tim")
-    desk.fails("tunnel rename tim uwe", "its former user may have a copy")
     desk.fails("tunnel set tim --expires 7d --owner Uwe", "Tim may have a copy")
     assert not desk.old_file_works()
     desk.does("tunnel set tim --expires 7d")  # Tim stays longer.
@@ -128,7 +124,7 @@ def test_no_change_of_name_lets_a_former_users_file_in(site: Site):
     desk = Desk(site)
     a_loaner_whose_file_was_never_used(desk)
     a_leaver_who_is_only_a_label(desk)
-    a_leaver_who_is_only_a_login_or_a_name(desk)
+    a_leaver_who_is_only_a_login(desk)
     an_expired_loaner(desk)
     an_expired_guest(desk)
 

@@ -17,7 +17,9 @@ async def test_they_are_warned_before_a_file_is_handed_out(web):
         text = (await browser.open(path)).text
         assert "cannot connect from outside" in text
         assert "no route beyond" in text
-    invited = await web.office.tunnel("invite", name="a", client={"routes": ["10.9.0.0/24"]})
+    invited = await web.office.tunnel(
+        "invite", name="a", owner="a", client={"routes": ["10.9.0.0/24"]}
+    )
     private, no_gateway = invited["warnings"]
     assert 'endpoint: "vpn.example.com:51820"' in private
     assert "no gateway" in no_gateway

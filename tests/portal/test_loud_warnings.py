@@ -38,7 +38,7 @@ async def test_a_dropped_name_server_is_named_with_its_rule(web):
     await office.tunnel("access_allow", group="guests", to=["10.1.0.20"], default="none")
     advice = "access allow --port 53/udp --port 53/tcp --service wg0 guests 10.1.0.53"
 
-    invited = await office.tunnel("invite", name="gina", group="guests")
+    invited = await office.tunnel("invite", name="gina", owner="gina", group="guests")
     assert invited["warnings"][-1].endswith(advice)
     await office.tunnel("add", name="eve", public_key=new_key(), group="guests")
     assert advice in (await browser.open("/device?name=eve")).text

@@ -220,7 +220,7 @@ async def test_a_move_that_leaves_a_labelled_device_is_no_success(web, admin):
     moved = await admin.press(question, "Confirm")
 
     notice = moved.one("p", role="status")
-    assert "which only bear their names: bens-phone, tablet." in notice.text
+    assert "which only bear their names: tablet." in notice.text
     assert notice.attrs["class"] == "notice bad"
     assert [await group_of(web, each) for each in ("pc", "tablet")] == ["guests", "staff"]
 

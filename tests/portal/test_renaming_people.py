@@ -20,9 +20,9 @@ async def assert_refused_as(web, admin, name):
     """Try each way in which a name becomes a person with access."""
     office = web.office
     before = await names(web, state="active")
-    for action in ("tunnel_invite", "sign_in_link"):
+    for action, more in {"tunnel_invite": {"owner": name}, "sign_in_link": {}}.items():
         with pytest.raises(Conflict, match=r"known already|suspended"):
-            await office.ask(action, name=name)
+            await office.ask(action, name=name, **more)
     await admin.press(await admin.open("/people/add"), "Add person", name=name)
     assert not (await invite(admin, f"new={name}", name="phone")).all(id="link")
     assert not (await preview_of_list(admin, name)).rows

@@ -162,7 +162,7 @@ async def test_an_invitation_by_the_command_is_refused_if_it_may_be_for_a_leaver
     await web.office.ask("person_add", name="Ann Roe")
     await web.office.ask("person_suspend", who="Ann Roe")
     with refused("alike"):
-        await web.office.ask("tunnel_invite", name=name)
+        await web.office.ask("tunnel_invite", name=name, owner=name)
     with refused("alike"):
         await web.office.ask("sign_in_link", name=name)
 
@@ -171,7 +171,9 @@ async def test_the_commands_make_no_second_identity_either(web):
     office = web.office
     await office.ask("person_add", name="ann")
     await add(web, "pc")
-    for action in ("person_add", "tunnel_invite", "sign_in_link"):
+    with refused("known_person"):
+        await office.invite("phone", owner="Ann")
+    for action in ("person_add", "sign_in_link"):
         with refused("known_person"):
             await office.ask(action, name="Ann")
     with refused("alike"):

@@ -56,7 +56,7 @@ async def test_a_list_drops_the_leavers_label_too_but_not_that_of_an_imported_de
         {"device": "tablet", "person": "Ivy", "keep_key": True},
     ]
     await web.office.ask("person_assign_many", service="wg0", assignments=rows)
-    assert (await web.office.peer("pc"))["owner"] is None
+    assert (await web.office.peer("pc"))["owner"] == "Ivy"
     assert (await web.office.peer("tablet"))["owner"] == "Reception"
 
 

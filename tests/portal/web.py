@@ -54,6 +54,8 @@ class Web:
         return Browser(self, self.url, address)
 
     async def invited(self, name: str = "laptop", **params: str) -> tuple[Browser, Page]:
+        if "person" not in params:
+            params.setdefault("owner", name)
         browser, link = self.browser(), await self.office.tunnel("invite", name=name, **params)
         return browser, await browser.open(link["url"])
 

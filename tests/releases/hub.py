@@ -109,7 +109,7 @@ def record_hub(release, directory, target):
             hub.type(f"nefia {change}")
         identity = pyrage.x25519.Identity.generate()
         said = {
-            "invitation": hub.type("nefia tunnel invite phone --group staff").strip(),
+            "invitation": hub.type("nefia tunnel invite phone --owner phone --group staff").strip(),
             "login": hub.type("nefia portal login ada").strip(),
             "portal": PORTAL,
             "listings": {command: hub.json(*command.split()) for command in LISTINGS},

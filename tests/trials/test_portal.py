@@ -145,7 +145,11 @@ def test_an_invitation_works_once_and_its_device_outlasts_a_failover(company, br
 def test_a_contractor_reaches_one_port_through_failovers_and_reloads(company, browser):
     """The probes of what is forbidden never pause, so they would find a brief opening."""
     company.nefia("tunnel", "access", "allow", "contractors", SERVER, "--port", f"{WEB}/tcp")
-    link = link_in(company.nefia("tunnel", "invite", "carl-laptop", "--group", "contractors"))
+    link = link_in(
+        company.nefia(
+            "tunnel", "invite", "carl-laptop", "--owner", "carl-laptop", "--group", "contractors"
+        )
+    )
     browser.accept(link)
     log = company.directory / "probes.log"
     company.phone.keep(sys.executable, "-uc", PROBES, SERVER, str(SSH), output=log)
@@ -205,7 +209,7 @@ def test_one_person_wins_a_race_for_a_link_while_the_leader_dies(company, sized)
     for number in range(sized(1, 6)):
         name = f"guest-{number}"
         start = threading.Barrier(count + 1)
-        link = link_in(company.nefia("tunnel", "invite", name))
+        link = link_in(company.nefia("tunnel", "invite", name, "--owner", name))
         leader = company.site.settle()
         retried = set()
         moment = MOMENTS[number % len(MOMENTS)]

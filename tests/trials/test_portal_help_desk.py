@@ -232,7 +232,11 @@ class HelpDesk(Desk):
         company.server.run("ip", "address", "add", f"{PAYROLL}/24", "dev", "eth0")
         self.change_rules("Add rule", {"Group": "staff", "May reach": "10.88.0.0/24"}, "Gains")
         company.nefia("tunnel", "defaults", "--unset", "dns")
-        self.browser.accept(link_in(company.nefia("tunnel", "invite", "Fred", "--group", "staff")))
+        self.browser.accept(
+            link_in(
+                company.nefia("tunnel", "invite", "Fred", "--owner", "Fred", "--group", "staff")
+            )
+        )
         until(lambda: connects(company.phone, PAYROLL, WEB), "staff reach payroll")
 
         self.change_rules("Add name", {"Name": "payroll", "Stands for": PAYROLL}, "Nobody gains")

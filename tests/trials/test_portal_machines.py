@@ -112,7 +112,7 @@ def company(tmp_path, timeouts):
 @pytest.mark.parametrize("width", VIEWPORTS)
 def test_ssh_outlasts_the_maintenance_of_each_machine_and_a_dead_one(company: PortalCompany, width):
     browser = company.site.add(Browser(company))
-    browser.accept(link_in(company.nefia("tunnel", "invite", "phone")))
+    browser.accept(link_in(company.nefia("tunnel", "invite", "phone", "--owner", "Pat")))
     company.site.add_client(SERVER, on=company.phone)
     with ssh_from(company.phone, company.directory, "cat", address=SSH_SERVER) as session:
         desk = Caretaker(browser, width)

@@ -51,7 +51,8 @@ def devices(company):
 
 def invite(company, name, *options):
     """Use a new invitation, and return the device's file."""
-    link = company.nefia("tunnel", "invite", name, *options).strip()
+    whose = () if "--person" in options else ("--owner", name)
+    link = company.nefia("tunnel", "invite", name, *whose, *options).strip()
     return Visitor(company).submit(link).file
 
 

@@ -24,6 +24,7 @@ from nefia.api.hub.tunnels import (
     check_change,
 )
 from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Duration, Name, NextCursor, PageLimit
+from nefia.base.errors import InvalidArgument
 
 # A link is the portal's `url`, one of these two paths, and a secret.
 INVITATION_PATH = "/invite/"
@@ -118,9 +119,18 @@ class TunnelInvite(NewInvitation, Change[Invited]):
     unset: tuple[Literal["expires"], ...] = ()
     """With `expires`, the peer never expires, even if the tunnel has a `lifetime`."""
     person: Annotated[str, Meta(max_length=MAX_PERSON_CHARACTERS)] = ""
-    """Whose device it will be, as in `person_show`. By default a guest's, who is called `name`."""
+    """Whose device it will be, as in `person_show`. Instead, `owner` can name a guest by their
+    exact name or address, also a new one. One of the two is required."""
+    is_namesake: bool = False
+    """The new guest `owner` is somebody else than the known people whose names are alike."""
 
     def check(self) -> Self:
+        if bool(self.person) == bool(self.owner):
+            raise InvalidArgument(
+                'an invitation needs either "person" or "owner", to say whose device it is',
+                hint="add --person WHO, or for a guest --owner and their name or address; add a "
+                "machine with nefia tunnel add",
+            )
         check_change(self.client, self.unset, expires=self.expires)
         return super().check()
 

@@ -151,7 +151,7 @@ class PersonDetail(ReadResult, kw_only=True):
     regroupings: Regroupings = ()
     left_open: tuple[str, ...] = ()
     """The first 1000 working peers that escape the person's suspension, last day or group,
-    although their `owner`, or else their name, suggests this person. While there is one, the
+    although their owner label suggests this person. While there is one, the
     person's access has not ended or changed as asked."""
 
 

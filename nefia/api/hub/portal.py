@@ -692,7 +692,8 @@ class PortalRename(OnDevice[Changed]):
 
     new_name: Name
     """1 to 40 letters, digits and `._@-`."""
-    keep_key: SameHands = False
+    keep_key: bool = False
+    """It has no effect."""
 
 
 class PortalDisable(OnDevice[Changed]):

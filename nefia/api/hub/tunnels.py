@@ -211,7 +211,7 @@ class Handover(Struct, frozen=True, kw_only=True):
     """The device has itself expired, or is disabled."""
     may_be_in_use: bool = False
     """The device changes hands, and somebody has connected with its key. Or it is nobody's, and its
-    owner label, or else its name, is not just the name of its new person."""
+    owner label is not just the name of its new person."""
 
     @property
     def has_former_user(self) -> bool:
@@ -380,7 +380,8 @@ class TunnelRename(OnPeer, kw_only=True):
 
     new_name: Name
     """1 to 40 letters, digits and `._@-`."""
-    keep_key: SameHands = False
+    keep_key: bool = False
+    """It has no effect, since a peer's name says nothing about who has its key."""
 
 
 class TunnelRotate(OnPeer, kw_only=True):

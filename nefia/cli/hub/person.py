@@ -176,8 +176,8 @@ def resume(setup: Setup, who: str) -> None:
 def remove(setup: Setup, who: str) -> None:
     """Suspend a person, and revoke the keys of all their devices permanently.
 
-    The peers that they have admitted for others are listed and stay. So do those that only bear
-    their name, and the command exits with 1 while one of these works.
+    The peers that they have admitted for others are listed and stay. So do those that only have
+    them as their owner label, and the command exits with 1 while one of these works.
     """
     answer = setup.answer(api.PersonRemove(who))
     _report(answer)

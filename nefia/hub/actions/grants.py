@@ -20,7 +20,7 @@ from nefia.api.hub.tunnels import Client
 from nefia.api.values import Duration
 from nefia.base.caller import caller_origin, describe_caller
 from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, TooLarge
-from nefia.base.text import format_instant, ip_of, listed
+from nefia.base.text import format_instant, ip_of
 from nefia.config.schema.portal import OpenIdConfig, PortalConfig
 from nefia.config.tunnel.client_file import ClientFile, require_reachable
 from nefia.config.tunnel.peer_names import as_name, as_stored, composed
@@ -29,8 +29,9 @@ from nefia.hub.actions.together import Attempt, Plan
 from nefia.hub.hubs import Hubs, hub_of
 from nefia.hub.peers import claims, peer_settings
 from nefia.hub.peers.free_addresses import room_of
-from nefia.hub.people import comparison, labels, namesakes
-from nefia.hub.people.listing import Roster, find_person, known_people
+from nefia.hub.people import comparison, namesakes
+from nefia.hub.people.holder import holder_of
+from nefia.hub.people.listing import Roster, known_people
 from nefia.state.commands import AddGrant, Command, RevokeGrants, Step
 from nefia.state.limits import DAY_MS
 from nefia.state.records import Denial, Grant, GrantKind, Outcome, Person, SweepOutcome
@@ -120,7 +121,7 @@ class GrantActions:
             )
         name = composed(request.name)
         link = Grant(hash_of(secret), GrantKind.LINK, service, name, may_enrol=request.passkey)
-        await self._require_own_identity(link, "give their subject", among_guests=True)
+        await self._require_own_identity(link)
         link = await self.add(link, request.valid.ms if request.valid else LINK_MS)
         await self._hubs.record(SignInLinkChanged(link.name, "made"))
         url = portal.url + api.LOGIN_PATH + secret
@@ -186,10 +187,12 @@ class GrantActions:
     async def invite(self, request: api.TunnelInvite, secret: str) -> api.Invited:
         await self._node.replica.read()
         grant, warnings = await self.prepare_invitation(request, secret)
-        grant = await self._with_invitee(grant, request.person)
+        roster = Roster.of(self._hubs)
+        person = await self._hubs.in_thread(lambda: holder_of(request, roster))
+        peer_settings.require_unbound(person, grant.group)
+        grant = replace(grant, invitee=person.identity, owner="")
         self._require_no_link_of_another(grant)
         tunnels = self._node.machine.tunnels
-        person = tunnels.person(grant.holder)
         comparison.require_stated_terms(grant, person, tunnels, self._hubs.now())
         return await self.store_invitation(grant, secret, request.valid, "", warnings)
 
@@ -198,16 +201,10 @@ class GrantActions:
         tunnels = self._node.machine.tunnels
         opened = tunnels.grants.invitations(new.service, self._hubs.now())
         old = next((each for each in opened if each.name == new.name), None)
-        if old is None:
+        if old is None or old.holder == new.holder:
             return
-        owners = {old.owner.casefold(), new.owner.casefold()} - {""}
-        if old.holder != new.holder:
-            person = tunnels.person(old.holder)
-            whose = person.name or old.owner or person.subject
-        elif not new.invitee and len(owners) > 1:
-            whose = old.owner  # Both name a guest after the device, and only the owners differ.
-        else:
-            return
+        person = tunnels.person(old.holder)
+        whose = person.name or old.owner or person.subject
         raise Conflict(
             f"{whose} has an open invitation of the name {new.name}",
             hint=f"choose another name, or first end that link: nefia tunnel uninvite {new.name}",
@@ -299,66 +296,20 @@ class GrantActions:
             regroupings=effects.regroupings,
         )
 
-    async def _with_invitee(self, invitation: Grant, who: str) -> Grant:
-        if who:
-            invitation = replace(invitation, invitee=(await find_person(self._hubs, who)).identity)
-        else:
-            await self._require_own_identity(
-                invitation, "to invite them, give --person and their id"
-            )
-            await self._require_no_possible_owner(invitation)
-        tunnels = self._node.machine.tunnels
-        person = tunnels.person(invitation.holder)
-        if person.group and not who:  # A stranger of the same name would inherit it.
-            raise Conflict(
-                f"there is a person {invitation.name} already, with the group {person.group}",
-                hint=f"choose another name, or invite that person with --person {person.id}",
-                reason="person_exists",
-            )
-        peer_settings.require_unbound(person, invitation.group)
-        return invitation
+    async def _require_own_identity(self, link: Grant) -> None:
+        """Refuse a link whose name would give a known guest a second identity.
 
-    async def _require_no_possible_owner(self, invitation: Grant) -> None:
-        """Refuse to name a new guest after a device that may be a known person's.
-
-        As a guest of its own, conny-phone would lack Conny's group, and outlive her suspension.
+        A link signs an administrator in while the provider refuses everybody. So the people at the
+        provider do not count.
         """
-        roster = Roster.of(self._hubs)
-        group = comparison.group_of(invitation, self._node.machine.tunnels)
-
-        def find() -> list[Person]:
-            escaped = labels.escaped_by(invitation, group, roster)
-            if roster.with_identity(invitation.holder):
-                return escaped
-            texts = invitation.name, invitation.owner
-            return namesakes.possible_owners(texts, roster.device_names()) or escaped
-
-        if owners := await self._hubs.in_thread(find):
-            people = listed([namesakes.described(each, roster.now) for each in owners])
-            raise Conflict(
-                f"{invitation.name} may be a device of {people}",
-                changed=False,
-                hint=f"say whose it is, as with --person {owners[0].id}; for somebody new, first "
-                "run nefia person add NAME, and then give --person NAME",
-                reason="alike",
-            )
-
-    async def _require_own_identity(
-        self, grant: Grant, hint: str, *, among_guests: bool = False
-    ) -> None:
-        """Refuse a link whose name would give a known person a second identity.
-
-        A link signs an administrator in while the provider refuses everybody. So for such a link,
-        only the people `among_guests` count.
-        """
-        same, alike = (await known_people(self._hubs)).match(grant.name)
+        same, alike = (await known_people(self._hubs)).match(link.name)
         now = self._hubs.now()
-        alike = [each for each in alike if each.identity.is_local or not among_guests]
-        if leavers := [each for each in alike if rule.standing(each, now) != "active"]:
+        guests = [each for each in alike if each.identity.is_local]
+        if leavers := [each for each in guests if rule.standing(each, now) != "active"]:
             add = "for somebody else, first run nefia person add NAME --namesake"
-            raise namesakes.is_in_doubt(grant.name, leavers, now, add)
-        if same and same.identity != grant.holder and (same.identity.is_local or not among_guests):
-            raise namesakes.is_known(grant.name, same, now, hint)
+            raise namesakes.is_in_doubt(link.name, leavers, now, add)
+        if same and same.identity != link.holder and same.identity.is_local:
+            raise namesakes.is_known(link.name, same, now, "give their subject")
 
     def inviting(self, invitation: Grant, valid: Duration | None, by: str) -> AddGrant:
         """Return the command that stores an invitation."""
@@ -438,7 +389,7 @@ class GrantActions:
             group = rule.terms(peer, profile, tunnels.people.records, now=0).group if peer else ""
         return api.Invitation(
             name=grant.name,
-            owner=grant.owner or None,
+            owner=grant.owner or (person.name or person.subject if grant.invitee else None),
             group=grant.group or None,
             client=Client(**asdict(grant.client)),
             lifetime_ms=0 if grant.never_expires else grant.lifetime_ms or None,

@@ -169,9 +169,7 @@ class HelpDesk:
                 raise refusal("in_file")
             name = as_stored(request.new_name).removesuffix(suffix) + suffix
             check("bad_name", validation.check_name, name)
-            asked = tunnels.TunnelRename(
-                peer.public_key, visit.grant.service, new_name=name, keep_key=request.keep_key
-            )
+            asked = tunnels.TunnelRename(peer.public_key, visit.grant.service, new_name=name)
             return visit.changed(await changer.rename(asked))
 
     @performs(api.PortalDisable)

@@ -187,8 +187,7 @@ class PeerAdmin:
         old = directory.of_record(record) if record else None
         sets_label = isinstance(command, AddTunnelPeerV4) and command.owner
         has_label = sets_label or (old and old.owner)
-        has_expired = old is not None and old.state is PeerState.EXPIRED
-        if not (has_label or has_expired) or self._node.machine.remembers(request_id):
+        if not has_label or self._node.machine.remembers(request_id):
             return
         trial = self._group_change(command).trial()
         unless_refused(trial.add(command, self._hubs.now()))
@@ -196,16 +195,12 @@ class PeerAdmin:
         if old and old.owner != new.owner and not keeps_key:
             labels.require_same_owner(old, new.owner)
         if not old or _limits(old) != _limits(new):
-            readmits = has_expired and new.state is PeerState.ACTIVE
-            await self._require_no_escape(directory.service, new, readmits=readmits)
+            await self._require_no_escape(directory.service, new)
 
-    async def _require_no_escape(self, service: str, peer: KnownPeer, *, readmits: bool) -> None:
-        if peer.identity or not (peer.owner or readmits):
+    async def _require_no_escape(self, service: str, peer: KnownPeer) -> None:
+        if peer.identity or not peer.owner:
             return
         roster = Roster.of(self._hubs)
-        if not peer.owner:
-            await self._hubs.in_thread(lambda: labels.require_no_leavers_name(peer.name, roster))
-            return
         for person in await self._hubs.in_thread(lambda: labels.people_named(peer.owner, roster)):
             labels.require_no_escape(peer, service, person, self._node.machine.tunnels, roster)
 
@@ -300,10 +295,6 @@ class PeerAdmin:
             command = await self._hubs.in_thread(
                 lambda: peer_settings.renaming(directory, request, is_retry=is_retry)
             )
-            peer = directory.of_record(directory.records[command.public_key])
-            # An expired device that gets another name is about to be renewed for somebody else.
-            if peer.state is PeerState.EXPIRED and not request.keep_key:
-                labels.require_same_hands(peer.name, command.name, peer.name)
             return await self._change(tunnel, directory, command, request.request_id, "changed")
 
     @performs(TunnelRotate)
@@ -384,7 +375,7 @@ class PeerAdmin:
             if owner and not is_disabled and rule.standing(owner, self._hubs.now()) != "active":
                 raise refusal("suspended")  # Enabling the key would not admit it.
             if not is_disabled and peer.state is PeerState.DISABLED:
-                await self._require_no_escape(directory.service, peer, readmits=True)
+                await self._require_no_escape(directory.service, peer)
             await self._commit(SetKeyDisabled(key, is_disabled), request.request_id, ())
             in_effect = await tunnel.sync_peers() and not tunnel.is_left_out(key)
             after = evolve(directory, registry=tunnel.store.registry())

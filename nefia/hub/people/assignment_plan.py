@@ -51,18 +51,12 @@ class Planner:
     _keys: set[str] = field(init=False, factory=set)
     _added: dict[str, Person] = field(init=False, factory=dict)
     """The people whom earlier rows add, by their names."""
-    _named_after_devices: set[Identity | None] = field(init=False, factory=set)
-    """The guests whom an invitation has named after a listed device. The list replaces them."""
     _counts: Counter[Identity | None] = field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self._counts = self.roster.device_counts()
 
     def plan(self, assignments: Sequence[api.Assignment]) -> list[Row]:
-        for each in assignments:
-            guest = self.roster.named(Identity.local(each.device))
-            if guest.name == each.device and rule.standing(guest, self.roster.now) == "active":
-                self._named_after_devices.add(guest.identity)
         rows = []
         for each in assignments:
             try:
@@ -73,7 +67,7 @@ class Planner:
 
     @cached_property
     def _known(self) -> KnownPeople:
-        return self.roster.known_people(but=self._named_after_devices)
+        return self.roster.known_people(but=())
 
     def _row(self, asked: api.Assignment) -> Row:
         peer = require_in_cluster(self.directory, asked.device)
@@ -123,15 +117,14 @@ class Planner:
         return Row(result, [*steps, command] if command else [])
 
     def _command(self, asked: api.Assignment, peer: KnownPeer, person: Person) -> AssignDevice:
-        # The device stays in the same hands if it goes from the guest "anns-laptop", whom an
-        # invitation has named after the device, to Ann, whom its owner label names.
+        # The device stays in the same hands if it goes from a stand-in to whom its label names.
         is_owner = peer.owner.casefold() == person.name.casefold()
         command = AssignDevice(
             self.directory.service,
             peer.public_key,
             person.identity,
             copies_nothing=True,
-            is_same_human=is_owner and peer.identity == Identity.local(peer.name),
+            is_same_human=is_owner and _has_stand_in(peer, self.roster),
             drops_group=asked.drop_group,
         )
         command = settling_key(command, asked, peer, self.directory)
@@ -209,9 +202,16 @@ def _needs_person(peer: KnownPeer, roster: Roster) -> bool:
         return False
     if peer.identity is None:
         return True
-    if peer.identity != Identity.local(peer.name):
+    if not _has_stand_in(peer, roster):
         return False
-    # An invitation without a person has named a guest after the device.
     guest = roster.named(peer.identity)
-    has_other_owner = peer.owner.casefold() not in ("", guest.name.casefold())
-    return has_other_owner and rule.standing(guest, roster.now) == "active"
+    return peer.owner.casefold() not in ("", guest.name.casefold())
+
+
+def _has_stand_in(peer: KnownPeer, roster: Roster) -> bool:
+    """Tell whether a device belongs to a guest about whom nothing was ever decided.
+
+    Up to 0.10.0, an invitation without a person made such a guest for each device.
+    """
+    who = peer.identity
+    return who is not None and who.is_local and (who.issuer, who.subject) not in roster.records

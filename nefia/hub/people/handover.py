@@ -8,7 +8,7 @@ The laptop may also change hands a day before its owner leaves. But a working de
 well stay with one human, who has two entries. So the request has to say what becomes of that key.
 The same goes for any other device that has connected. Its label, its expiry and its state can all
 be edited, so none of them tells who has a copy of its file. Somebody may also have the file without
-having used it. So only an unused device that already bears its new person's name needs no choice.
+having used it. So only an unused device whose label is its new person's name needs no choice.
 """
 
 from __future__ import annotations
@@ -89,7 +89,9 @@ def handover_of(
     former = peer.person_name if changes_hands or is_leaver else None
     if moves and not peer.identity and peer.owner and not may_be_one(peer.owner, new_name):
         former = peer.owner
-    has_unknown_recipient = not (peer.identity or is_one_name(peer.owner or peer.name, new_name))
+    has_unknown_recipient = not (
+        peer.identity or (peer.owner and is_one_name(peer.owner, new_name))
+    )
     has_file = not is_placeholder(peer.public_key)
     return Handover(
         former_person=former,

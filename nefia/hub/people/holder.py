@@ -9,11 +9,13 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
+from nefia.api.hub.grants import TunnelInvite
 from nefia.api.hub.tunnels import TunnelAdd
 from nefia.base.errors import Conflict
 from nefia.base.text import listed
 from nefia.config import ServiceConfig
 from nefia.config.schema.portal import PortalConfig
+from nefia.config.tunnel.peer_names import composed
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.people import comparison, namesakes
 from nefia.hub.people.listing import Roster
@@ -22,14 +24,14 @@ from nefia.state.records import Identity, Person
 from nefia.state.tunnels import rule, validation
 
 
-def holder_of(asked: TunnelAdd, roster: Roster) -> Person:
+def holder_of(asked: TunnelAdd | TunnelInvite, roster: Roster) -> Person:
     """Return the request's `person`, or the guest that its `owner` is or makes. Use a thread.
 
     Staff choose their own names, so an owner never stands for one of them.
     """
     if asked.person:
         return roster.find(asked.person)
-    subject = asked.owner
+    subject = composed(asked.owner)
     validation.check_person(subject)
     identity = Identity.local(subject)
     if guest := roster.with_identity(identity):

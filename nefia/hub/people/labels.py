@@ -1,4 +1,5 @@
 """Keeps a name from seeming to do what only an assignment does. There are two rules.
+Both are about owner labels and the names of people. A device's own name means nothing.
 
 *A new name hands nothing on.* Whoever replaces Bob by Carl on a loaner has given it to Carl, but
 Bob's copy of its file still works. So the request is refused, unless it says to keep the key.
@@ -29,9 +30,8 @@ from nefia.state.tunnels.peers import Tunnels
 def require_same_hands(former: str, new: str, device: str) -> None:
     """Raise Conflict if the name `new` stands for somebody else than `former`, or for nobody."""
     if not may_be_one(former, new):
-        user = "its former user" if former == device else former
         raise Conflict(
-            f"{user} may have a copy of the file of {device}, which a change of name does not end",
+            f"{former} may have a copy of the file of {device}, which a new name does not end",
             changed=False,
             hint="hand it on with nefia person assign WHO DEVICE --end-key; or, if nobody but its "
             "present user has its key, repeat this with --keep-key",
@@ -48,7 +48,7 @@ def require_same_owner(peer: KnownPeer, label: str) -> None:
 
 
 def people_named(label: str, roster: Roster) -> list[Person]:
-    """Return whom an owner label or a device's name may stand for. Call it in a thread."""
+    """Return whom an owner label may stand for. Call it in a thread."""
     exact = [each for each in roster.everybody if label.casefold() in _names_of(each)]
     return exact or [each for each in roster.everybody if _may_name(label, _names_of(each))]
 
@@ -72,19 +72,6 @@ def require_no_escape(
             "first add it without an owner",
             reason="only_a_label",
         )
-
-
-def require_no_leavers_name(device: str, roster: Roster) -> None:
-    """Refuse to readmit a device of nobody that is named after a leaver. Call it in a thread."""
-    for person in people_named(device, roster):
-        if rule.standing(person, roster.now) != "active":
-            raise Conflict(
-                f"{device} may be a device of {described(person, roster.now)}, and would work "
-                "again",
-                changed=False,
-                hint="remove it, or give it to its real user with nefia person assign",
-                reason="leavers_name",
-            )
 
 
 def escaped_by(invitation: Grant, group: str, roster: Roster) -> list[Person]:
@@ -135,7 +122,7 @@ def _escaping(
 
 
 def require_none_left(person: Person, roster: Roster, disabled: Container[str]) -> None:
-    """Refuse to delete a person while a device with their name works. Call it in a thread.
+    """Refuse to delete a person while a device with their label works. Call it in a thread.
 
     Afterwards, no page or command would show that the device may be a leaver's.
     """
@@ -160,21 +147,20 @@ def _escapes(group: str, expires_ms: int, person: Person, now: int) -> bool:
 def _working_under_names_of(
     people: Iterable[Person], roster: Roster, disabled: Container[str]
 ) -> Iterator[tuple[Person, str, rule.Terms]]:
-    """Yield the working devices that are not a person's, but whose owner or name suggests so."""
+    """Yield the working devices that are not a person's, but whose owner label suggests so."""
     names_by_person = {each: _names_of(each) for each in people}
     known_names = {name for each in roster.everybody for name in _names_of(each)}
     for place, peer in roster.index.peers.items():
         profile = roster.profiles.get(place) or PeerProfile(*place)
         terms = rule.terms(peer, profile, roster.records, roster.now)
         is_barred = peer.public_key in disabled or is_placeholder(peer.public_key)
-        if terms.state is not PeerState.ACTIVE or is_barred:
+        if terms.state is not PeerState.ACTIVE or is_barred or not profile.owner:
             continue
         holder = person_name(profile, roster.records)
         owner = profile.owner.casefold()
-        # A guest who is named after the device may be a second entry for the same human.
-        is_certain = (holder and holder != peer.name) or owner in known_names
+        is_certain = owner in known_names or (holder and may_be_one(owner, holder))
         for person, names in names_by_person.items():
-            bears_name = owner in names if is_certain else _may_name(owner or peer.name, names)
+            bears_name = owner in names if is_certain else _may_name(owner, names)
             is_theirs = profile.identity == person.identity or holder.casefold() in names
             if bears_name and not is_theirs:
                 yield person, peer.name, terms

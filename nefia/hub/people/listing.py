@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Container, Mapping
 from itertools import islice
 
@@ -17,6 +17,7 @@ from nefia.config.tunnel.peer_names import composed
 from nefia.hub.hubs import Hubs
 from nefia.hub.peers.people_index import PeopleIndex, cursor_of
 from nefia.hub.people.namesakes import KnownPeople
+from nefia.hub.search import Search
 from nefia.state.records import Identity, PeerProfile, Person
 from nefia.state.tunnels import rule
 
@@ -70,20 +71,11 @@ class Roster:
     def known_people(self, but: Container[Identity | None]) -> KnownPeople:
         return KnownPeople((it for it in self.everybody if it.identity not in but), self.now)
 
-    def device_names(self) -> dict[Person, list[str]]:
-        """Return everybody, with the names of their devices, of removed and invited ones too."""
-        names: defaultdict[Identity | None, list[str]] = defaultdict(list)
-        for place, profile in self.profiles.items():
-            names[profile.identity].append(self.index.peers[place].name)
-        for grant in self.index.grants.values():
-            names[grant.invitee].append(grant.name)
-        return {each: names[each.identity] for each in self.everybody}
-
     def standing(self, person: Person) -> api.Standing:
         return _standing(person, self.index.device_counts[person.identity], self.now)
 
     def page(self, asked: api.PersonFilter) -> api.PersonPage:
-        text = composed(asked.search).casefold()
+        search = Search.of(asked.search)
         in_order = self.index.in_order
         following = in_order[bisect_right(in_order, asked.cursor, key=cursor_of) :]
 
@@ -93,8 +85,7 @@ class Roster:
         matching = (
             each
             for each in following
-            if is_wanted(self.standing(each))
-            and any(text in it.casefold() for it in _searched(each))
+            if is_wanted(self.standing(each)) and search.finds(_searched(each))
         )
         found = list(islice(matching, asked.limit + 1))
         page = found[: asked.limit]

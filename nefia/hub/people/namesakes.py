@@ -11,10 +11,9 @@ from __future__ import annotations
 import re
 import unicodedata
 from collections import defaultdict
-from collections.abc import Hashable, Iterable, Iterator, Mapping
+from collections.abc import Hashable, Iterable, Iterator
 from functools import lru_cache
 from itertools import product
-from string import digits
 from typing import NamedTuple
 
 from nefia.base.errors import Conflict
@@ -139,9 +138,9 @@ def _personal_words(text: str) -> list[str]:
 
 
 def may_be_one(label: str, other: str) -> bool:
-    """Return whether two names, addresses or device names may stand for one human.
+    """Return whether two names, addresses or owner labels may stand for one human.
 
-    One must have all words of the other: Fred, freds-phone and fred.lang@example.com may be Fred
+    One must have all words of the other: Fred, Fred's phone and fred.lang@example.com may be Fred
     Lang. Fred Roe may not, and neither may Visitor 1 be Visitor 2.
     """
     return any(_may_be_one(*pair) for pair in product(_forms(label), _forms(other)))
@@ -200,22 +199,6 @@ def _logins_in(label: str) -> frozenset[str]:
     words = [word for form in _forms(label) for word in _own_words(form)]
     initials = [each for each in words if len(each) == 1]
     return frozenset([*words, *(initial + word for initial in initials for word in words)])
-
-
-def possible_owners(labels: Iterable[str], people: Mapping[Person, Iterable[str]]) -> list[Person]:
-    """Return who may own a new device with this name or owner label. Call it in a thread.
-
-    `people` has the names of each person's devices. One shared word is enough: bobs-phone and bob2
-    may belong to Bob Roe, or to whoever has bob-laptop.
-    """
-    words = {word for label in _forms(*labels) for word in _personal_words(label)}
-    stems = {_stem(each) for word in words for each in (word, word.rstrip(digits))}
-
-    def has_stem(texts: Iterable[str]) -> bool:
-        return any(_stem(word) in stems for it in _forms(*texts) for word in _personal_words(it))
-
-    found = [who for who, devices in people.items() if has_stem([*_texts_of(who), *devices])]
-    return sorted(found, key=lambda person: (person.name, person.id))
 
 
 def _stem(word: str) -> str:

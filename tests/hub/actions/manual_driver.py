@@ -334,6 +334,8 @@ class Driver:
         params = changes(group, expires) | {"valid": duration(valid)}
         if who:
             params["person"] = await self._id(who)
+        else:
+            params["owner"] = name
         self.links[name] = secret_in(await self.office.tunnel("invite", name=name, **params))
         self.model.invite(name, who, "", valid, group or "", expires)
 

@@ -371,7 +371,6 @@ class Model:
         if not who:
             who = name
             self.add_person(who)
-            require(not self.people[who].group, "a guest with a group has to be named")
         self._require_no_other_group(who, group)
         self.links[name] = Link(who, maker, self.now + valid, group, lasts)
 
@@ -403,5 +402,3 @@ class Model:
     def _end_link_for_new_file(self, name: str) -> None:
         if name in self.links and self.links[name].old_key:
             del self.links[name]
-
-    # "Rights" in docs/design/backup-contents.md

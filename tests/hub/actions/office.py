@@ -20,7 +20,7 @@ from nefia.base.errors import NefiaError, ServiceFailed
 from nefia.config.schema.portal import OpenIdConfig, PortalConfig
 from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.wg_quick import TunnelFile, parse_tunnel_file
-from nefia.hub.actions.grants import GrantActions
+from nefia.hub.actions.grants import GrantActions, hash_of, new_secret
 from nefia.hub.actions.provider import Provider
 from nefia.hub.actions.together import commit_with_history
 from nefia.hub.hubs import Hubs
@@ -30,8 +30,9 @@ from nefia.hub.link.shared_files import SharedFiles
 from nefia.hub.peers.replicated_state import ReplicaTunnelStore
 from nefia.hub.vault import Vault
 from nefia.node.node import Node
-from nefia.state.commands import AddTunnelPeerV4, SetAccess
-from nefia.state.records import Identity
+from nefia.state.commands import AddGrant, AddTunnelPeerV4, SetAccess
+from nefia.state.limits import DAY_MS
+from nefia.state.records import Grant, GrantKind, Identity
 from tests.node.cluster import Cluster
 from tests.state.peers import key
 
@@ -184,7 +185,17 @@ class Office:
         return (await self.tunnel("show", name=name))["peer"]
 
     async def invite(self, name: str, **params: Any) -> Visitor:
+        """Without a `person` or an `owner`, it is for a guest who has the device's name."""
+        if "person" not in params:
+            params.setdefault("owner", name)
         return Visitor(self, secret_in(await self.ask("tunnel_invite", name=name, **params)))
+
+    async def invite_as_0_10(self, name: str, owner: str, **terms: Any) -> Visitor:
+        """Store an invitation with an owner label, which names a guest after the device."""
+        secret = new_secret()
+        grant = Grant(hash_of(secret), GrantKind.INVITATION, "wg0", name, owner=owner, **terms)
+        await self.cluster.up[self.cluster.leader].node.replica.change(AddGrant(grant, DAY_MS))
+        return Visitor(self, secret)
 
     async def link(self, name: str = "ada", **params: Any) -> Visitor:
         return Visitor(self, secret_in(await self.ask("sign_in_link", name=name, **params)))
@@ -232,8 +243,8 @@ class Visitor:
 
 
 async def split_person(office):
-    await (await office.invite("laptop", owner="Gina Roe", group="contractors")).use()
-    await (await office.invite("phone", owner="gina roe")).use()
+    await (await office.invite_as_0_10("laptop", owner="Gina Roe", group="contractors")).use()
+    await (await office.invite_as_0_10("phone", owner="gina roe")).use()
     await office.tunnel("add", name="imported", public_key=new_key())
 
 

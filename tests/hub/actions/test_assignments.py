@@ -110,7 +110,7 @@ async def test_an_invitation_warns_if_it_gives_more_than_the_other_devices_have(
     assert not await excesses("second", person="gina", group="contractors", expires="1h")
     await office.ask("person_set", who="gina", group="office", expires="9h")
     assert not await excesses("second", person="gina")
-    assert not await excesses("tom", group="contractors")
+    assert not await excesses("tom", owner="tom", group="contractors")
     assert "may reach more" in await excesses("tablet", person="tom", group="office")
 
 

@@ -12,7 +12,9 @@ from tests.state.peers import key
 async def test_the_refusal_names_the_peer_and_the_cure(office, action):
     network = parse_tunnel_file(WG0).addresses[0].network
     laptop = f"\n# laptop\n[Peer]\nPublicKey = {key('laptop')}\nAllowedIPs = {network[9]}/{{}}\n"
-    options = {"name": "anna"} | ({"public_key": key("anna")} if action == "add" else {})
+    options = {"name": "anna"} | (
+        {"public_key": key("anna")} if action == "add" else {"owner": "Anna"}
+    )
 
     office.files["wg0"] = parse_tunnel_file(WG0 + laptop.format(network.prefixlen))
     with pytest.raises(Conflict, match=f"the peer .* in its file take all of {network}") as refused:

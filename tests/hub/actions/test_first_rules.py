@@ -130,7 +130,7 @@ async def test_a_peer_of_a_gateway_that_opens_nothing_is_told_of_the_missing_rul
 async def test_a_route_that_no_rule_opens_is_named(hub, routes, target):
     await add(hub, routes=[OFFICE])
 
-    invited = await hub.tunnel("invite", name="tablet", client={"routes": routes})
+    invited = await hub.tunnel("invite", name="tablet", owner="tablet", client={"routes": routes})
     await add(hub, "phone", routes=routes)
     own = await hub.tunnel("name_server_check")
     await hub.tunnel("defaults", client={"routes": routes})

@@ -32,7 +32,7 @@ async def test_a_suspension_names_the_working_devices_with_the_leavers_label(off
 
 async def give_to_a_leaver(office):
     await office.ask("person_add", name="Lee")
-    await office.ask("person_assign", service="wg0", name="lee", who="Lee")
+    await office.ask("person_assign", service="wg0", name="lee", who="Lee", keep_key=True)
     await office.ask("person_suspend", who="Lee")
 
 

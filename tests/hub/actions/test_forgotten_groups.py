@@ -89,7 +89,7 @@ async def test_a_guest_who_is_invited_again_needs_a_group_again(office):
     await (await office.invite("hugo", group="contractors")).use()
     await office.tunnel("remove", name="hugo")
 
-    invited = await office.tunnel("invite", name="hugo")
+    invited = await office.tunnel("invite", name="hugo", owner="hugo")
     await (await office.invite("hugo")).use(key := new_key())
 
     assert invited["invitation"]["group_in_force"] == LOST

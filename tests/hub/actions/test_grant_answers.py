@@ -5,7 +5,7 @@ from datetime import datetime, timedelta
 import pytest
 from attrs import evolve
 
-from nefia.base.errors import Conflict, InvalidConfiguration, TooLarge
+from nefia.base.errors import Conflict, InvalidArgument, InvalidConfiguration, TooLarge
 from nefia.state.records import Identity
 from nefia.state.tunnels import grants
 from tests.hub.actions.office import ISSUER, PORTAL, new_key
@@ -25,10 +25,8 @@ async def test_a_refused_invitation_says_what_to_do_instead(office, monkeypatch)
     with fails_with(Conflict, "the portal serves wg0", hint="use nefia tunnel add"):
         await office.invite("anna", service="wg1")
     await office.invite("anna")
-    await office.ask("person_set", who="anna", group="guests")
-    person_id = Identity.local("anna").id
-    with fails_with(Conflict, "anna already, with the group guests", hint=f"--person {person_id}"):
-        await office.invite("anna")
+    with fails_with(InvalidArgument, "whose device", hint="--person WHO"):
+        await office.ask("tunnel_invite", name="anna")
     monkeypatch.setattr(grants, "MAX_INVITATIONS", 1)
     with fails_with(TooLarge, "1000 invitations are open", hint="nefia tunnel uninvite"):
         await office.invite("bob")
@@ -47,16 +45,16 @@ async def test_a_refused_link_names_what_the_portal_lacks(office):
 async def test_an_invitation_is_shown_as_it_was_asked_for(office):
     asked = {"owner": "Anna", "group": "guests", "expires": "8h", "client": {"mtu": 1300}}
     full = await office.ask("tunnel_invite", name="anna", **asked)
-    bare = await office.ask("tunnel_invite", name="bob")
-    endless = await office.ask("tunnel_invite", name="carl", unset=["expires"])
+    bare = await office.ask("tunnel_invite", name="bob", owner="bob")
+    endless = await office.ask("tunnel_invite", name="carl", owner="carl", unset=["expires"])
     keys = "name", "owner", "group", "group_in_force", "lifetime_ms", "person_name", "replaces"
     shown = [each["invitation"] for each in (full, bare, endless)]
     assert [tuple(map(each.get, keys)) for each in shown] == [
-        ("anna", "Anna", "guests", "guests", 8 * 3_600_000, "anna", None),
-        ("bob", None, None, None, None, "bob", None),
-        ("carl", None, None, None, 0, "carl", None),
+        ("anna", "Anna", "guests", "guests", 8 * 3_600_000, "Anna", None),
+        ("bob", "bob", None, None, None, "bob", None),
+        ("carl", "carl", None, None, 0, "carl", None),
     ]
-    assert (shown[0]["client"]["mtu"], shown[0]["person"]) == (1300, Identity.local("anna").id)
+    assert (shown[0]["client"]["mtu"], shown[0]["person"]) == (1300, Identity.local("Anna").id)
     assert (full["replaced"], full["may_reach"], full["excesses"]) == (False, None, [])
     assert (await office.ask("tunnel_invitations"))["invitations"] == shown
 

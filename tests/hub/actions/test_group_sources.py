@@ -11,7 +11,7 @@ from nefia.base.feature_levels import OLDEST_LEVEL
 from nefia.hub.hubs import Hubs
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.peers.admission import admit
-from tests.hub.actions.office import new_key, restrict
+from tests.hub.actions.office import new_key, restrict, store_as_0_9
 from tests.hub.actions.restoring import access, restore, save
 from tests.node.old_data import at_level, rewriting_commands
 
@@ -117,10 +117,17 @@ async def test_the_upgrade_changes_no_access_and_names_what_deserves_a_look(unfo
     monkeypatch.setattr("nefia.hub.people.comparison.require_stated_terms", lambda *_: None)
 
     def as_in_0_4_0(command):
+        for name in {"steps", "changes"}.intersection(command.__struct_fields__):
+            command = replace(command, **{name: tuple(map(as_in_0_4_0, getattr(command, name)))})
         later = {"copies_nothing", "is_unmapped"}.intersection(command.__struct_fields__)
         return replace(command, **dict.fromkeys(later, False))
 
-    with at_level(cluster, OLDEST_LEVEL - 1), rewriting_commands(as_in_0_4_0):
+    with (
+        pytest.MonkeyPatch.context() as patch,
+        at_level(cluster, OLDEST_LEVEL),
+        rewriting_commands(as_in_0_4_0),
+    ):
+        store_as_0_9(patch)
         await cluster.form("n1")
         await restrict(office)
         office.configure(groups=())

@@ -126,7 +126,7 @@ async def test_the_options_work_after_the_device_was_given_away_without_them(off
 async def test_a_guest_is_no_former_user_if_their_working_device_goes_to_its_owner(
     office, who, is_disabled, former
 ):
-    await (await office.invite("laptop", owner="Gina Roe")).use(key := new_key())
+    await (await office.invite_as_0_10("laptop", owner="Gina Roe")).use(key := new_key())
     if is_disabled:
         await office.tunnel("disable", name="laptop")
 

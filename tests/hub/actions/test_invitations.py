@@ -119,7 +119,7 @@ async def test_a_known_or_bad_key_is_refused_and_leaves_the_link_open(office):
 async def test_nobody_is_invited_without_a_free_address(office):
     office.files["wg0"] = parse_tunnel_file(WG0.replace("/27", "/30"))
     with pytest.raises(Conflict, match="no free address"):
-        await office.tunnel("invite", name="anna")
+        await office.tunnel("invite", name="anna", owner="anna")
     admin = await office.admin()
     with refused("no_address"):
         await admin("invite_person", name="anna", new_person="Anna")
@@ -129,8 +129,8 @@ async def test_nobody_is_invited_without_a_free_address(office):
 async def test_more_invitations_than_free_addresses_come_with_a_warning(office):
     office.files["wg0"] = parse_tunnel_file(WG0.replace("/27", "/29"))
     for name in ("a", "b", "c", "c"):
-        assert "free addresses" not in str(await office.tunnel("invite", name=name))
-    warnings = (await office.tunnel("invite", name="d"))["warnings"]
+        assert "free addresses" not in str(await office.tunnel("invite", name=name, owner=name))
+    warnings = (await office.tunnel("invite", name="d", owner="d"))["warnings"]
     assert "more open invitations (4) than free addresses (3)" in warnings[-1]
 
 
@@ -152,7 +152,7 @@ async def test_a_use_that_cannot_succeed_leaves_the_link_open(office):
 
 async def test_a_link_ends_when_it_expires_or_is_replaced_or_revoked(office):
     late, replaced = await office.invite("late", valid="5s"), await office.invite("anna")
-    again = await office.ask("tunnel_invite", name="anna", expires="1h")
+    again = await office.ask("tunnel_invite", name="anna", owner="anna", expires="1h")
     assert again["replaced"]
     revoked = await office.invite("bob")
     first = await office.ask("tunnel_invitations", limit=2)
@@ -211,8 +211,10 @@ async def test_a_new_link_tells_whether_the_portal_runs(office, monkeypatch, sta
     services = [SimpleNamespace(name="wg0", state="running")]
     services.append(SimpleNamespace(name=PORTAL.name, state=state))
     monkeypatch.setattr(office.cluster.up["n1"].node.services, "status", lambda: services)
-    for action in ("tunnel_invite", "sign_in_link"):
-        assert (await office.ask(action, name="anna"))["portal_runs"] == (state == "running")
+    for action, more in {"tunnel_invite": {"owner": "anna"}, "sign_in_link": {}}.items():
+        assert (await office.ask(action, name="anna", **more))["portal_runs"] == (
+            state == "running"
+        )
 
 
 @pytest.mark.parametrize(

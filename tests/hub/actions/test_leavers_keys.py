@@ -219,12 +219,13 @@ async def test_an_unused_device_that_may_be_anothers_needs_a_choice(office, door
     assert key not in access(office)
 
 
-@pytest.mark.parametrize(("name", "owner"), [("laptop", "Ivy"), ("ivys-laptop", "")])
-async def test_an_unused_device_that_names_its_new_person_needs_no_choice(office, name, owner):
-    await office.tunnel("add", name=name, public_key=(key := new_key()), expires="30d")
-    await office.label(name, owner)
+async def test_an_unused_device_needs_no_choice_only_if_its_label_names_its_new_person(office):
+    await office.tunnel("add", name="ivys-laptop", public_key=(key := new_key()), expires="30d")
     await office.ask("person_add", name="Ivy")
-    await office.ask("person_assign", service="wg0", name=name, who="Ivy")
+    with pytest.raises(Conflict, match="may have a copy"):
+        await office.ask("person_assign", service="wg0", name="ivys-laptop", who="Ivy")
+    await office.label("ivys-laptop", "Ivy")
+    await office.ask("person_assign", service="wg0", name="ivys-laptop", who="Ivy")
     assert key in access(office)
 
 

@@ -46,7 +46,10 @@ async def make_everything(office, node_id):
         return Visitor(office, secret_in(await ask("sign_in_link", name=name, **params)))
 
     await ask("tunnel_add", service="wg0", name=f"{node_id}-added", public_key=new_key())
-    await Visitor(office, secret_in(await ask("tunnel_invite", name=f"{node_id}-guest"))).use()
+    await Visitor(
+        office,
+        secret_in(await ask("tunnel_invite", name=f"{node_id}-guest", owner=f"{node_id}-guest")),
+    ).use()
     await ask("tunnel_invite", name=f"{node_id}-invited", person=f"{node_id}-guest")
     await link(f"{node_id}-unused")
     device = Authenticator(office)

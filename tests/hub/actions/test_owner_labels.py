@@ -115,24 +115,10 @@ async def test_the_advised_handover_leaves_nothing_of_the_former_owner(office):
 async def test_a_guests_device_is_not_handed_on_by_a_label(office):
     await (await office.invite("tim")).use()
 
-    with pytest.raises(Conflict, match="its former user may have a copy"):
+    with pytest.raises(Conflict, match="tim may have a copy"):
         await office.tunnel("set", name="tim", owner="Uwe")
     await office.tunnel("set", name="tim", owner="Tim Roe")
     await office.tunnel("set", name="tim", unset=["owner"])
-
-
-@DOORS
-async def test_an_expired_device_is_renewed_in_one_step_but_not_under_another_name(office, door):
-    key = await add(office, "tim", expires="1s")
-    await trio.sleep(2)
-
-    with pytest.raises(Conflict, match="its former user may have a copy of the file of tim,"):
-        await door(office, "rename", name="tim", new_name="uwe")
-    await door(office, "rename", name="tim", new_name="tim-old")
-    await door(office, "rename", name="tim-old", new_name="timothy", keep_key=True)
-    await door(office, "set", name="timothy", expires="7d")
-
-    assert key in access(office)
 
 
 @pytest.mark.parametrize("seconds", [0, 20])
@@ -260,7 +246,7 @@ async def test_a_last_day_names_the_devices_that_outlast_it(office):
 
 
 async def test_a_removal_finds_the_leavers_name_in_other_forms(office):
-    await (await office.invite("fred-laptop")).use()
+    await (await office.invite_as_0_10("invited", owner="F. Lang")).use()
     for name in ("Fred Lang", "Fred Roe"):
         await office.ask("person_add", name=name)
     await add(office, "address", owner="fred.lang@example.com")
@@ -272,7 +258,7 @@ async def test_a_removal_finds_the_leavers_name_in_other_forms(office):
 
     removed = await office.ask("person_remove", who="Fred Lang")
 
-    assert list(removed["left_open"]) == ["address", "first-name", "fred-laptop", "freds-phone"]
+    assert list(removed["left_open"]) == ["address", "first-name", "invited"]
 
 
 async def assign(office, **options):
@@ -310,7 +296,7 @@ async def test_one_loaner_says_nothing_about_the_next(office):
     await office.ask("person_add", name="Mia")
     await (await office.invite("loaner-3", person="Mia")).use()
 
-    assert (await office.tunnel("invite", name="loaner-5"))["url"]
+    assert (await office.tunnel("invite", name="loaner-5", owner="loaner-5"))["url"]
 
 
 @pytest.mark.parametrize("door", [assign, assign_many])
@@ -403,12 +389,14 @@ async def test_a_label_does_not_outlast_the_expiry_of_the_persons_devices(office
 async def test_no_link_is_made_that_would_not_work(office):
     await office.ask("person_add", name="Yara Nix")
     await office.ask("person_suspend", who="Yara Nix")
-    with pytest.raises(Conflict, match="pc-7 may be a device of Yara Nix"):
-        await office.invite("pc-7", owner="ynix")
+    with refused("suspended"):
+        await office.invite("pc-7", owner="Yara Nix")
+    with refused("alike"):
+        await office.invite("pc-7", owner="yara.nix@example.com")
 
 
 async def test_a_link_with_a_leavers_label_stops_working(office):
-    link = await office.invite("pc-7", owner="Bob Hart")
+    link = await office.invite_as_0_10("pc-7", owner="Bob Hart")
     await office.ask("person_add", name="Bob Hart")
     await office.ask("person_suspend", who="Bob Hart")
 
@@ -418,19 +406,3 @@ async def test_a_link_with_a_leavers_label_stops_working(office):
     await office.ask("person_resume", who="Bob Hart")
     await link.use(key := new_key())
     assert key in access(office)
-
-
-@DOORS
-async def test_a_device_that_is_named_after_a_leaver_is_not_readmitted(office, door):
-    await office.ask("person_add", name="Tim Cole")
-    keys = [await add(office, "tims-phone"), await add(office, "tims-pc", expires="1s")]
-    await office.tunnel("disable", name="tims-phone")
-    await trio.sleep(2)
-    assert not (await office.ask("person_remove", who="Tim Cole"))["left_open"]
-
-    with refused("leavers_name"):
-        await door(office, "enable", name="tims-phone")
-    with refused("leavers_name"):
-        await door(office, "set", name="tims-pc", expires="7d")
-
-    assert not any(key in access(office) for key in keys)

@@ -182,9 +182,7 @@ async def test_a_namesake_inherits_no_group(office):
     await office.ask("person_set", who="gina", group="office")
     with refused("known_person"):
         await invited_by(await office.admin(), "gina")
-    with pytest.raises(Conflict, match="a person gina already") as raised:
-        await office.invite("gina", group="guests")
-    who = raised.value.hint.partition("--person ")[2]
+    who = Identity.local("gina").id
     with pytest.raises(Conflict, match="group"):
         await office.invite("gina", person=who, group="guests")
     await (await office.invite("gina", person=who)).use()
@@ -199,3 +197,11 @@ async def test_adding_a_namesake_says_that_the_person_exists(office):
     for regrouped in (["Carl"], []):
         changed = await office.ask("person_set", who="Carl", group="finance")
         assert changed["regrouped"] == regrouped
+
+
+@pytest.mark.parametrize("search", ["muller jurgen", "MÜLL"])
+async def test_a_search_finds_each_word_in_any_order_and_without_accents(office, search):
+    for name in ("Jürgen Müller", "Jürgen Roe"):
+        await office.ask("person_add", name=name)
+    found = (await office.ask("person_list", search=search))["people"]
+    assert [each["name"] for each in found] == ["Jürgen Müller"]

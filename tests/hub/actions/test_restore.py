@@ -46,7 +46,7 @@ async def change_something(office: Office, random: Random) -> None:
         (3, "access_revoke", {"group": group}),
         (0.5, "access_off", {}),
         (1, "defaults", {"client": {"mtu": random.choice((1300, 1400))}}),
-        (1, "invite", {"name": f"{group}-tablet"}),
+        (1, "invite", {"name": f"{group}-tablet", "owner": group}),
         strict=True,
     )
     [number] = random.choices(range(len(weights)), weights)

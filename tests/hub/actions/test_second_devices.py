@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from nefia.base.errors import Conflict
+from nefia.base.errors import Conflict, InvalidArgument
 from tests.hub.actions.office import new_key, refused, restrict
 
 pytestmark = pytest.mark.slow
@@ -70,38 +70,27 @@ async def test_an_invitation_without_a_group_is_refused_beside_a_narrower_one(of
     assert not (await door(office, group="contractors"))["excesses"]
 
 
-@pytest.mark.parametrize(
-    ("first", "second"),
-    [
-        ("conny", "conny-phone"),
-        ("conny", "Connys.iPad"),
-        ("conny", "conny2"),
-        ("conny-laptop", "conny-laptop2"),
-        ("laptop-conny", "phone-conny"),
-        ("conny.roe@example.com", "conny-thinkpad"),
-    ],
-)
-async def test_a_device_that_may_be_a_known_persons_makes_no_second_person(office, first, second):
-    await (await office.invite(first)).use()
+@pytest.mark.parametrize("second", ["conny-phone", "Connys.iPad", "conny2", "conny"])
+async def test_an_invitation_makes_no_guest_of_a_devices_name(office, second):
+    await (await office.invite("pc", owner="conny")).use()
+
+    with pytest.raises(InvalidArgument):
+        await office.ask("tunnel_invite", name=second)
+    await (await office.invite(second, owner="conny")).use()
+
+    [conny] = (await office.ask("person_list"))["people"]
+    assert conny["devices"] == 2
+
+
+async def test_a_new_owner_who_may_be_a_leaver_is_in_doubt(office):
+    await office.ask("person_add", name="Robert Roe")
+    await office.ask("person_remove", who="Robert Roe")
+    asked = {"name": "pc", "owner": "robert.roe@example.com"}
 
     with refused("alike"):
-        await office.tunnel("invite", name=second)
-
-    assert (await office.tunnel("invite", name=second, person=first))["url"]
-
-
-@pytest.mark.parametrize("asked", [{"name": "bob-laptop2"}, {"name": "pc", "owner": "Robert"}])
-async def test_nor_does_one_that_may_be_a_leavers(office, asked):
-    await office.ask("person_add", name="Robert Roe")
-    await (await office.invite("bob-laptop", person="Robert Roe")).use()
-    await office.ask("person_remove", who="Robert Roe")
-
-    with pytest.raises(Conflict, match=r"may be a device of Robert Roe .*suspended") as raised:
         await office.tunnel("invite", **asked)
 
-    assert "nefia person add NAME" in raised.value.hint
-    await office.ask("person_add", name="Bob Lee")
-    assert (await office.tunnel("invite", **asked, person="Bob Lee"))["url"]
+    assert (await office.tunnel("invite", **asked, is_namesake=True))["url"]
 
 
 async def test_the_portal_asks_about_a_person_who_is_named_like_a_device(office):
@@ -113,7 +102,7 @@ async def test_the_portal_asks_about_a_person_who_is_named_like_a_device(office)
 async def test_the_kind_of_a_device_and_a_domain_raise_no_doubt(office):
     names = "ann-laptop", "bob-laptop", "laptop-1", "laptop-2", "cy@example.com", "di@example.com"
     for name in names:
-        assert (await office.tunnel("invite", name=name))["url"]
+        assert (await office.tunnel("invite", name=name, owner=name))["url"]
 
 
 async def assign(office):

@@ -20,16 +20,23 @@ SIGN_IN |= {"is_admin": True, "created_at": AT, "expires_at": AT}
 def test_invite_prints_only_the_link_to_stdout(tmp_path):
     invited = {"url": URL, "invitation": INVITATION, "replaced": True, "portal_runs": True}
     with FakeDaemon(tmp_path, tunnel_invite=invited) as fake:
-        options = "--valid", "2d", "--expires", "never", "--owner", "", "--mtu", "1300"
+        options = "--valid", "2d", "--expires", "never", "--owner", "A", "--mtu", "1300"
         result = run("tunnel", "invite", "anna", *options)
-        assert sent(fake) == {"valid": "48h", "unset": ["expires"], "client": {"mtu": 1300}}
-        assert json.loads(run("tunnel", "invite", "anna", "-o", "json").stdout)["url"] == URL
+        assert sent(fake) == {
+            "valid": "48h",
+            "owner": "A",
+            "unset": ["expires"],
+            "client": {"mtu": 1300},
+        }
+        assert (
+            json.loads(run("tunnel", "invite", "anna", *options, "-o", "json").stdout)["url"] == URL
+        )
     assert result.stdout == URL + "\n"
     assert "no longer works" in result.stderr
     assert "not running" not in result.stderr
 
 
-@pytest.mark.parametrize("command", [("tunnel", "invite"), ("portal", "login")])
+@pytest.mark.parametrize("command", [("tunnel", "invite", "--owner=A"), ("portal", "login")])
 def test_a_link_to_a_portal_that_is_down_says_so(tmp_path, command):
     made = {"url": URL, "invitation": INVITATION, "sign_in": SIGN_IN, "replaced": False}
     made["portal_runs"] = False
@@ -92,7 +99,7 @@ def test_invite_warns_of_a_device_that_gets_more(tmp_path):
     invited = {"url": URL, "invitation": INVITATION | {"person": "k3xq7m2a"}, "replaced": False}
     invited |= {"portal_runs": True, "excesses": ["anna may reach more."]}
     with FakeDaemon(tmp_path, tunnel_invite=invited):
-        result = run("tunnel", "invite", "anna")
+        result = run("tunnel", "invite", "anna", "--owner=A")
     assert "warning: anna may reach more." in result.stderr
     assert "nefia person set k3xq7m2a" in result.stderr
 

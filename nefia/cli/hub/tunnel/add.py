@@ -20,6 +20,7 @@ from nefia.cli.framework import NefiaCommand, Setup, pass_setup, with_retries
 from nefia.cli.hub.tunnel.checks import check_name_servers
 from nefia.cli.hub.tunnel.handout import Handout
 from nefia.cli.hub.tunnel.options import (
+    holder_options,
     key_options,
     peer_argument,
     peer_options,
@@ -44,15 +45,7 @@ from nefia.config.tunnel.client_routes import simplified
 @click.command(cls=NefiaCommand)
 @click.argument("name")
 @service_option
-@click.option(
-    "--person", default="", metavar="WHO", help="Whose device it is: an id, a name or a subject."
-)
-@click.option(
-    "--namesake",
-    "is_namesake",
-    is_flag=True,
-    help="A new --owner is somebody else than the people with a similar name.",
-)
+@holder_options
 @key_options
 @settings(api.PeerSetting, peer_options)
 @if_needed_option

@@ -13,6 +13,7 @@ from nefia.base.errors import NotFound
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.hub.regrouping import note_regroupings
 from nefia.cli.hub.tunnel.options import (
+    holder_options,
     profile_options,
     service_option,
     settings,
@@ -28,13 +29,14 @@ from nefia.cli.paging import all_pages
 @click.argument("name")
 @service_option
 @valid_option("a day")
-@click.option("--person", default="", metavar="WHO", help="Whose it is, instead of a guest NAME.")
+@holder_options
 @settings(PeerSetting, profile_options)
 @timeout_option
 @pass_setup
 def invite(setup: Setup, /, unset: tuple[str, ...], **asked: Any) -> None:
     """Print a link with which one person adds the peer NAME in the portal.
 
+    It needs --person, or --owner for the guest with exactly that name or address, who may be new.
     The link works once, and replaces the same person's open invitation of this name. --expires
     counts from its use.
     """

@@ -144,6 +144,21 @@ _client_options = _all_of(
     ),
 )
 
+holder_options = _all_of(
+    click.option(
+        "--person",
+        default="",
+        metavar="WHO",
+        help="Whose device it is: an id, a name or a subject.",
+    ),
+    click.option(
+        "--namesake",
+        "is_namesake",
+        is_flag=True,
+        help="A new --owner is somebody else than the people with a similar name.",
+    ),
+)
+
 profile_options = _all_of(
     period_option("--expires", "The peer expires after this long, such as 8h or 30d, or never."),
     click.option("--owner", metavar="TEXT", help="Whose device it is."),

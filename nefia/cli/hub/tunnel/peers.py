@@ -11,7 +11,6 @@ from nefia.api.hub import tunnels as api
 from nefia.api.values import MAX_PAGE_RECORDS
 from nefia.base.text import format_size
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
-from nefia.cli.hub.regrouping import same_hands_option
 from nefia.cli.hub.tunnel.options import peer_argument, service_option, with_days
 from nefia.cli.hub.tunnel.requests import note_warnings, require_in_effect
 from nefia.cli.options import (
@@ -69,7 +68,7 @@ def enable(setup: Setup, /, **params: Any) -> None:
 @peer_argument
 @click.argument("new_name")
 @service_option
-@same_hands_option
+@click.option("--keep-key", is_flag=True, hidden=True)
 @changing
 @pass_setup
 def rename(setup: Setup, /, **params: Any) -> None:
