@@ -41,7 +41,7 @@ from nefia.raft.follower import Follower
 from nefia.raft.lapse import Lapse
 from nefia.raft.leader import Leader
 from nefia.raft.leader_preference import EligibilityMap
-from nefia.raft.log import Log
+from nefia.raft.log import Log, leading
 from nefia.raft.messages import (
     AppendEntries,
     AppendReply,
@@ -63,9 +63,12 @@ from nefia.raft.repair import SelfRepair
 from nefia.raft.timing import Options
 
 BOOTSTRAP_ENTRY_TERM = 1
-MAX_APPLY_BYTES = 1024 * 1024
+MAX_APPLY_BYTES = 64 * 1024
 MAX_APPLY_ENTRIES = 1024
-"""The limits on one batch of committed entries for the state machine."""
+"""The limits on one batch of committed entries for the state machine.
+
+A node that catches up answers no heartbeat while it applies a batch. Small entries can be much
+work: this many bytes push, claim and finish about 3,000 tasks, which takes some 70 ms."""
 
 
 class Raft:
@@ -135,6 +138,8 @@ class Raft:
         """The output that has accumulated since the last `take`."""
         self._fetching = False
         """True while the driver reads committed entries from storage for the state machine."""
+        self._fetched: list[Entry] = []
+        """Committed entries from the disk that follow `applied_index`."""
         self.removal = RemovalTracker(self)
         self.repair = SelfRepair(self, random, lacks_snapshot=lacks_snapshot)
         self.election = Election(self, random)
@@ -344,10 +349,9 @@ class Raft:
             return
         if node_id == self.node_id:
             self._fetching = False
-            due = [entry for entry in entries if entry.index > self.applied_index]
-            assert not due or due[0].index == self.applied_index + 1
-            self.effects.committed += due
-            self.applied_index += len(due)
+            self._fetched = [entry for entry in entries if entry.index > self.applied_index]
+            if self._fetched:
+                self._emit_committed()
         elif self.leader:
             self.leader.fetched(node_id, entries)
 
@@ -499,12 +503,18 @@ class Raft:
         if not self._may_apply or self.effects.committed:
             return
         first = self.applied_index + 1
-        if first < self.log.first_in_memory:
+        if self._fetched:
+            assert self._fetched[0].index == first
+            entries = leading(self._fetched[:MAX_APPLY_ENTRIES], MAX_APPLY_BYTES)
+            del self._fetched[: len(entries)]
+        elif first < self.log.first_in_memory:
             last = min(self.commit_index, self.log.first_in_memory - 1)
             self.effects.fetch.append(Fetch(self.node_id, first, last))
             self._fetching = True
             return
-        entries = self.log.in_memory(first, self.commit_index, MAX_APPLY_BYTES, MAX_APPLY_ENTRIES)
+        else:
+            last = self.commit_index
+            entries = self.log.in_memory(first, last, MAX_APPLY_BYTES, MAX_APPLY_ENTRIES)
         self.effects.committed += entries
         self.applied_index = entries[-1].index
 
@@ -541,6 +551,7 @@ class Raft:
         """Have the driver replace the state with that of `snapshot`, which the log reaches."""
         self.repair.snapshot_installed()
         self._fetching = False
+        self._fetched = []
         self.effects.committed.clear()
         self.effects.restore = snapshot
         self.applied_index = snapshot.index

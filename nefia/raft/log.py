@@ -19,6 +19,16 @@ EVICTION_BATCH_BYTES = 1024 * 1024
 """Entries are evicted once the excess reaches this size, because shortening a long list is slow."""
 
 
+def leading(entries: Sequence[Entry], limit_bytes: int) -> tuple[Entry, ...]:
+    """Return as many of the first entries as fit into the limit, and at least one."""
+    total_bytes = 0
+    for count, entry in enumerate(entries):
+        total_bytes += entry.size_bytes
+        if total_bytes > limit_bytes and count:
+            return tuple(entries[:count])
+    return tuple(entries)
+
+
 class Log:
     """The entries `first_index` to `last_index`, of one `Raft`.
 
@@ -137,12 +147,7 @@ class Log:
         if first == last:
             return (self._tail[start],)
         window = self._tail[start : start + min(last - first + 1, limit)]
-        total_bytes = 0
-        for count, entry in enumerate(window):
-            total_bytes += entry.size_bytes
-            if total_bytes > limit_bytes and count:
-                return tuple(window[:count])
-        return tuple(window)
+        return leading(window, limit_bytes)
 
     def from_index(self, first: int) -> tuple[Entry, ...]:
         """Return all entries from `first` on. They must be in memory."""

@@ -3,6 +3,7 @@
 import pytest
 
 from nefia.base.errors import ChangeInProgress, NotLeader, NotMember
+from nefia.raft.core import MAX_APPLY_BYTES
 from nefia.raft.effects import Fetch, Removed
 from nefia.raft.entries import Entry, SnapshotMeta
 from nefia.raft.leader import MAX_APPEND_ENTRIES
@@ -166,6 +167,28 @@ def test_a_read_that_is_out_of_date_is_repeated_and_not_sent(read, is_sent):
     effects = leader.take()
     sent = [(each.prev_log_index, each.entries) for each in only(AppendEntries, effects.send, "c")]
     assert (sent, effects.fetch) == (([(1, read)], []) if is_sent else ([], asked))
+
+
+@pytest.mark.parametrize("is_on_disk", [False, True])
+def test_a_node_that_catches_up_applies_a_bounded_batch_at_a_time(is_on_disk):
+    raft = without_leader()["b"]
+    raft.take()
+    last = raft.log.last_index
+    entries = [Entry(last + n, 2, b"x" * (MAX_APPLY_BYTES // 3)) for n in range(1, 7)]
+    raft.log.append(entries)
+    everything = raft.log.from_index(1)
+    if is_on_disk:
+        raft.log._tail.clear()
+        raft.log.first_in_memory = last + 7
+    raft.advance_commit(last + 6)
+    batches = []
+    while raft.applied_index < raft.commit_index:
+        effects = raft.take()
+        batches += [effects.committed] if effects.committed else []
+        if effects.fetch:
+            raft.fetched(0.0, "b", everything)
+    assert [entry for batch in batches for entry in batch] == list(everything)
+    assert [len(batch) for batch in batches] == [last + 2, 2, 2]
 
 
 def test_a_read_that_this_leader_never_asked_for_is_ignored():
