@@ -135,8 +135,9 @@ def test_a_batch_ends_at_its_size():
         sent.append(len(batch.tasks))
         return PushedMany([], changed=True)
 
-    third = "x" * (pushing.BATCH_CHARACTERS // 3 - 20)
-    tasks = pushing.tasks_of([third] * 7, None, TaskParams(Json.of(None)))
+    # Four payloads would fit, but not with their keys.
+    quarter = "x" * (pushing.BATCH_CHARACTERS // 4 - 20)
+    tasks = pushing.tasks_of([quarter] * 7, ["k" * 20] * 7, TaskParams(Json.of(None)))
     pushing.push_all(send, tasks, "r")
     assert sent == [3, 3, 1]
 

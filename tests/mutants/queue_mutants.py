@@ -10,6 +10,8 @@ CLAIMS = "nefia/admin/actions/queue.py"
 GATE = "nefia/admin/worker_gate.py"
 WORKERS = "tests/admin/test_worker_gate.py"
 TASKS = "nefia/state/queue/tasks.py"
+FINISHED = "nefia/state/queue/finished.py"
+PROMISES = "tests/state/test_promises.py"
 HELD = "nefia/admin/held_tasks.py"
 COURIER = "nefia/admin/courier.py"
 STATE_TESTS = "tests/state/test_exchange.py"
@@ -25,7 +27,61 @@ def _ahead(name: str, file: str, old: str, new: str, test: str, simulated: bool 
     return Mutant(30, f"claiming ahead: {name}", file, old, new, (test,), simulated, "workers")
 
 
+def _room(name: str, file: str, old: str, new: str, test: str) -> Mutant:
+    return _mutant(f"the state's room: {name}", file, old, new, (test,))
+
+
+ROOM_MUTANTS = (
+    _room(
+        "overdue slots beyond one change's bound stay",
+        "nefia/state/slots.py",
+        "self._remove(oldest)\n        return False",
+        "self._remove(oldest)\n        return True",
+        "tests/state/test_slots.py",
+    ),
+    _room(
+        "a dead task stays named although it is made good",
+        "nefia/state/queue/dead.py",
+        "if fate.is_made_good:\n            self._settle(task)",
+        "if fate.is_made_good:\n            pass",
+        "tests/state/test_dead_tasks.py::test_a_task_that_is_made_good_is_named_no_more",
+    ),
+    _room(
+        "a batch ignores its size",
+        "nefia/admin/pushing.py",
+        ' + len(f"{task.queue}{task.host}{task.key}")',
+        "",
+        "tests/admin/test_push_many.py::test_a_batch_ends_at_its_size",
+    ),
+    _room(
+        "a result goes as soon as a task without one",
+        FINISHED,
+        "kept_ms = RESULT_MEMORY_MS",
+        "kept_ms = OUTCOME_MEMORY_MS",
+        PROMISES,
+    ),
+    _room("a failed command is evicted", FINISHED, "exit_code_of(task) != 0", "False", PROMISES),
+    _room(
+        "a key goes with its task", TASKS, "self.spent.spend(task, expires_ms)", "pass", PROMISES
+    ),
+    _room(
+        "a written retention is ignored",
+        TASKS,
+        " and self.retention.is_upper_bound",
+        "",
+        PROMISES,
+    ),
+    _room(
+        "claims go on although their results have no room",
+        "nefia/state/memory_limit.py",
+        "return self.used_bytes > _work_ceiling(self.limit)",
+        "return False",
+        "tests/state/test_eviction.py::test_a_backlog_keeps_all_its_results_and_its_claims_wait",
+    ),
+)
+
 QUEUE_MUTANTS = (
+    *ROOM_MUTANTS,
     _mutant(
         "a task is taken back from who has asked for it again",
         "nefia/state/deduplication.py",
@@ -187,7 +243,7 @@ QUEUE_MUTANTS = (
     _ahead(
         "a late result overwrites another worker's claim",
         TASKS,
-        'if task.code != "lease_lost":',
+        'if refusal.code != "lease_lost":',
         "if False:",
         f"{STATE_TESTS}::TestALateResult::test_is_refused_once_another_worker_has_the_task",
     ),

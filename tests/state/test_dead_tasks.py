@@ -74,6 +74,32 @@ def test_only_the_same_work_makes_it_good(dead, done, is_made_good, is_past_rete
     assert stored(driver) == ([] if is_made_good else [task.number])
 
 
+@pytest.mark.parametrize("is_past_retention", [False, True])
+@pytest.mark.parametrize("dead", [{}, NIGHT], ids=["by hand", "scheduled"])
+def test_a_task_that_is_made_good_is_named_no_more(dead, is_past_retention) -> None:
+    """Its work may succeed again and again, while another task of the host stays named."""
+    driver = at_level()
+    other = run(driver, None, b"2")
+    run(driver, None, **dead)
+    if is_past_retention:
+        later(driver)
+    for fields in ({}, NEXT_NIGHT, {}):
+        run(driver, b"null", **fields)
+        assert driver.machine.outstanding_tasks() == [(other, 1)]
+        assert driver.restored().outstanding_tasks() == [(other, 1)]
+    run(driver, b"null", b"2")
+    assert driver.machine.outstanding_tasks() == []
+
+
+def test_one_success_makes_good_its_schedule_and_its_payload() -> None:
+    """A run by hand and the schedule's own run have died."""
+    driver = at_level()
+    run(driver, None, b"1", **NIGHT)
+    run(driver, None, b"2")
+    run(driver, b"null", b"2", **NEXT_NIGHT)
+    assert reported(driver) == 0
+
+
 def test_neither_an_earlier_task_nor_a_failed_command_makes_it_good() -> None:
     driver = at_level()
     driver.push(b"{}")

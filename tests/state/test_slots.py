@@ -9,7 +9,7 @@ import pytest
 from nefia.base.errors import DataDamaged
 from nefia.state import footprint
 from nefia.state.commands import AdvanceTime, DeleteValueInSlot, PutValue, PutValueInSlot
-from nefia.state.limits import REQUEST_MEMORY_MS
+from nefia.state.limits import MAX_EXPIRIES_PER_APPLY, REQUEST_MEMORY_MS
 from nefia.state.machine import Machine
 from nefia.state.records import KvOutcome
 from nefia.state.restore import steps
@@ -140,3 +140,45 @@ def test_a_node_that_loads_snapshots_keeps_the_state_of_one_that_does_not(seed):
         restarting.machine = reloaded(restarting.machine)
         assert steady.machine.digest() == restarting.machine.digest()
         assert used(steady) == used(restarting)
+
+
+def overdue_slots(count):
+    """Return a state with this many slots, all of which have just expired."""
+    driver = limited(2**30)
+    for number in range(count):
+        write(driver, 5, slot=f"slot-{number}-")
+    driver.wait(REQUEST_MEMORY_MS)
+    return driver
+
+
+def test_more_slots_than_one_change_can_expire_all_go_at_that_time():
+    driver = overdue_slots(MAX_EXPIRIES_PER_APPLY + 1)
+    driver.do(PutValue(KEY, "1"))
+    assert driver.machine.budget.usage().request_ids_bytes > 0
+    driver.do(PutValue(KEY, "1"))
+    assert driver.machine.budget.usage().request_ids_bytes == 0
+
+
+def test_an_expired_slot_that_is_still_stored_refuses_nothing():
+    driver = overdue_slots(MAX_EXPIRIES_PER_APPLY + 1)
+    assert isinstance(write(driver, 1, slot=f"slot-{MAX_EXPIRIES_PER_APPLY}-"), KvOutcome)
+
+
+def test_the_id_of_an_expired_slot_may_be_used_in_another():
+    driver = overdue_slots(MAX_EXPIRIES_PER_APPLY + 1)
+    driver.do(PutValueInSlot(KEY, "1", slot="new", counter=1), f"slot-{MAX_EXPIRIES_PER_APPLY}-5")
+    assert driver.machine.digest() == reloaded(driver.machine).digest()
+    driver.wait(REQUEST_MEMORY_MS)
+    driver.do(AdvanceTime())
+    assert driver.machine.budget.usage().request_ids_bytes == 0
+
+
+def test_a_busy_slot_does_not_keep_an_idle_one_from_expiring():
+    driver = limited()
+    write(driver, 1, slot="busy")
+    write(driver, 1, slot="idle")
+    driver.wait(REQUEST_MEMORY_MS - 1)
+    write(driver, 2, slot="busy")
+    driver.wait(1)
+    driver.do(AdvanceTime())
+    assert [it.name for kind, it in driver.machine.snapshot_records() if kind == "slot"] == ["busy"]
