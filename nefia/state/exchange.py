@@ -46,7 +46,7 @@ def _apply(report: Report, task: Task, queue: Queue, budget: Budget, now: int) -
         return queue.fail(report, now)
     if task.state is DEAD:  # The budget has counted on the room that an unfinished task frees.
         budget.spare_bytes = 0
-    return queue.ack_even_if_late(report, now)
+    return queue.ack_even_if_late(task, report, now)
 
 
 def still_leased(first: LeasesOutcome, queue: Queue, now: int) -> Outcome:

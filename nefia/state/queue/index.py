@@ -332,12 +332,15 @@ class TaskIndex:
         block = task.number >> BLOCK_SHIFT
         bit = BITS[task.number & BLOCK_MASK]
         lane = -task.priority, task.queue
+        # Every claim and every ack passes here, so this spares the calls of `Bucket`'s methods.
         for bucket in buckets:
-            if READY in (old, new):
-                bucket.remove(old, lane, block, bit)
-                bucket.add(new, lane, block, bit)
-            else:  # A shortcut, because every ack passes here.
+            if old == READY:
+                bucket.ready.remove(lane, block, bit)
+            else:
                 bucket.stages[old].remove(block, bit)
+            if new == READY:
+                bucket.ready.add(lane, block, bit)
+            else:
                 bucket.stages[new].add(block, bit)
 
     def _start_timer(self, task: Task, stage: int, buckets: tuple[Bucket, ...]) -> None:

@@ -194,6 +194,16 @@ def _stand_in(number: int, new: NewTask, state: TaskState, now: int) -> Task:
     return _finished(task, state, now, result=b"", error=NOT_KEPT) if task.is_finished else task
 
 
+def _lease_refusal(task: Task, task_id: str, token: int, now: int) -> Refusal | None:
+    if token != task.token or not task.lease_expires_ms:
+        return Refusal(
+            "conflict", f"Token {token} is not, or no longer, the one of task {task_id}."
+        )
+    if task.lease_expires_ms <= now or task.state is not LEASED:
+        return Refusal("lease_lost", f"The lease of task {task_id} has expired.")
+    return None
+
+
 def _finished(task: Task, state: TaskState, now: int, result: bytes, error: str) -> Task:
     return replace(
         task,
@@ -555,6 +565,8 @@ class Queue:
         # It may have crashed its worker, or have waited behind a slow task. Neither happens twice.
         if task.token:
             return True
+        if not task.key:
+            return False
         # A newer period replaces a task only if it was never claimed.
         has_period = self.index.periods.records.get(task.number) is not None
         return has_period or is_scheduled(task)
@@ -571,17 +583,15 @@ class Queue:
         task = self.leased(command.id, command.token, now)
         return task if isinstance(task, Refusal) else self._done(task, command, now)
 
-    def ack_even_if_late(self, command: commands.AckTask, now: int) -> Outcome:
+    def ack_even_if_late(self, task: Task, command: commands.AckTask, now: int) -> Outcome:
         """Like `ack`, but also after the lease's end, if nobody has claimed the task since."""
-        task = self.leased(command.id, command.token, now)
-        if isinstance(task, Task):
-            return self._done(task, command, now)
-        if task.code != "lease_lost":
-            return task
-        late = self.table[int(command.id)]
-        if late.key and self._holder(late.queue, late.key, now) is not late:
-            return task  # It has been dead for so long that its key may be another task's.
-        return self._done(late, command, now)
+        refusal = _lease_refusal(task, command.id, command.token, now)
+        if refusal is not None:
+            if refusal.code != "lease_lost":
+                return refusal
+            if task.key and self._holder(task.queue, task.key, now) is not task:
+                return refusal  # It has been dead for so long that its key may be another task's.
+        return self._done(task, command, now)
 
     def _done(self, task: Task, command: commands.AckTask, now: int) -> Outcome:
         if self.retention is None and self._has_grown_too_much and command.result != b"null":
@@ -932,13 +942,7 @@ class Queue:
         task = self.find(task_id)
         if isinstance(task, Refusal):
             return task
-        if token != task.token or not task.lease_expires_ms:
-            return Refusal(
-                "conflict", f"Token {token} is not, or no longer, the one of task {task_id}."
-            )
-        if task.lease_expires_ms <= now or task.state is not LEASED:
-            return Refusal("lease_lost", f"The lease of task {task_id} has expired.")
-        return task
+        return _lease_refusal(task, task_id, token, now) or task
 
     def _finish(
         self, task: Task, state: TaskState, now: int, result: bytes, error: str
