@@ -8,6 +8,7 @@ import os
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack
+from itertools import repeat
 from pathlib import Path
 from typing import Any, Literal, TypeVar
 
@@ -392,6 +393,7 @@ def _repeated(
                 request = attempts.request or request
                 continue
             if is_temporary(error):
+                pause = repeat(RETRY_SECONDS)  # Each copy of a large batch costs the leader time.
                 deadline = min(time.monotonic(), began + room_seconds) + timeout
             seconds = deadline - time.monotonic() - RETRY_SECONDS
             if not attempts.waits_out(error):

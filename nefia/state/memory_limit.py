@@ -70,6 +70,8 @@ ESSENTIAL_RESERVE_DIVISOR = 16
 OWN_EVENTS_RESERVE_DIVISOR = 16
 BEACONS_SHARE_DIVISOR = 2
 LEFT_BY_PUSHES_DIVISOR = 16
+WORKER_START_MS = 10_000
+"""A producer can fill the state before its workers have started. It may wait this long for them."""
 
 _ANSWER_BYTES = footprint.REQUEST_BYTES + footprint.ANSWERED_TASK_BYTES
 """The size of a request id whose outcome has one small task. The last one admitted may be
@@ -448,7 +450,7 @@ class Budget:
             more = ", of which pushes leave a sixteenth to the store and the sessions"
         usage = self.usage()
         step = _DELETE_KEYS if usage.kv_bytes > usage.tasks_bytes else _REMOVE_TASKS
-        kind = NoRoomYet if is_push and self._is_draining else Refusal
+        kind = NoRoomYet if is_push and self._is_draining(now) else Refusal
         return kind(
             "overloaded",
             f"The state has no room for this change: it counts {format_size(usage.used_bytes)} "
@@ -456,10 +458,15 @@ class Budget:
             f"{self._what_stays} To make room, {step}, or raise state_limit.",
         )
 
-    @property
-    def _is_draining(self) -> bool:
-        """True if workers are at work, or tasks will be evicted within a minute."""
-        return self._has_share and (self._queue.leases > 0 or self._queue.spare_from_ms < math.inf)
+    def _is_draining(self, now: int) -> bool:
+        """Tell whether workers are at work or may be about to begin, or tasks will be evicted."""
+        queue = self._queue
+        if not self._has_share:
+            return False
+        if queue.leases > 0 or queue.spare_from_ms < math.inf:
+            return True
+        ready_ms = queue.stats("").oldest_ready_ms
+        return ready_ms is not None and now < ready_ms + WORKER_START_MS
 
     def _push_ceiling(self, limit: StateLimit) -> int:
         left_bytes = limit.limit_bytes // LEFT_BY_PUSHES_DIVISOR if self._has_share else 0

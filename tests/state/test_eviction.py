@@ -7,6 +7,7 @@ from nefia.base.errors import NotFound
 from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL, TRIALS_LEVEL
 from nefia.state import commands as c
 from nefia.state import limits
+from nefia.state.memory_limit import WORKER_START_MS
 from nefia.state.queue.tasks import MAX_EVICTIONS
 from nefia.state.records import DONE, PENDING, KvOutcome, Refusal, SessionOutcome, TasksOutcome
 from nefia.state.restore import steps
@@ -231,6 +232,8 @@ def test_a_push_may_wait_for_the_results_of_the_last_minute():
 def test_a_backlog_leaves_room_for_the_store():
     driver = state()
     fill(driver, lambda _: push())
+    assert driver.do(push()).to_error().details == {"is_temporary": True}
+    driver.wait(WORKER_START_MS)
     assert driver.do(push()).to_error().details == {}
     assert goes_on(driver)
     driver.claim()

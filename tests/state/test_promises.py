@@ -109,7 +109,7 @@ class Scene:
         )
         push = random.choice((c.PushTasks(tasks), c.PushInSlot(tasks, "s", number)))
         # Only a leader asks this, so it must leave no trace.
-        self.machine.budget.early_refusal(push, f"r{number}", self.machine.time_ms)
+        self.machine.budget.early_refusal(push, f"r{number}", self.now_ms + 500)
         other = c.PushTasks((c.NewTask(b"0", "rare", max_attempts=1),))
         first, _, repeated = self.apply((push, f"r{number}"), (other, ""), (push, f"r{number}"))
         if isinstance(first, Refusal):

@@ -245,7 +245,8 @@ class Replica:
         machine = self.applier.machine
         if not isinstance(command, PushTasks) or self.applier.failure is not None:
             return
-        if refusal := machine.budget.early_refusal(command, request_id, machine.time_ms):
+        now_ms = max(machine.time_ms, self.cluster_ms(self._clock.now()))
+        if refusal := machine.budget.early_refusal(command, request_id, now_ms):
             raise refusal.to_error()
 
     @property
