@@ -125,7 +125,8 @@ class ServiceDetail(Struct, kw_only=True, omit_defaults=True, frozen=True):
 
 
 BEFORE_START_RUNS = "before_start still runs"
-"""A value of `ServiceStatus.waits_for`."""
+MIGRATE_RUNS = "migrate still runs"
+"""Two values of `ServiceStatus.waits_for`."""
 
 
 class ServiceStatus(Struct, kw_only=True, omit_defaults=True):

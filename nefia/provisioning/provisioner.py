@@ -9,7 +9,7 @@ import trio
 from nefia.api.remarks import Remark
 from nefia.api.remarks.daemon import PushNotInstalled
 from nefia.api.status import Status
-from nefia.config import Config, ServiceConfig
+from nefia.config import Config
 from nefia.config.push.store import Version
 from nefia.config.service_files import directory_of
 from nefia.node.node import Node
@@ -59,7 +59,7 @@ class Provisioner:
         self.trials: TrialKeeper | None = None
         if self.receiver:
             self.sender = Sender(*parts, self.receiver)
-            self.trials = TrialKeeper(outside, node, self.receiver, self.sender)
+            self.trials = TrialKeeper(outside, self.receiver, self.sender)
 
     def start(self, nursery: trio.Nursery) -> None:
         """Start the tasks that last as long as the daemon."""
@@ -69,7 +69,7 @@ class Provisioner:
     def start_beside_node(self, node: Node, nursery: trio.Nursery) -> None:
         """Start the tasks that end with the node, in its nursery. The node must not lead yet."""
         if self.trials is not None:
-            node.leader_tasks.append(self.trials.lead)
+            self.trials.attach(node)
         for part in (self.statements, self.receiver, self.sender):
             if part is not None:
                 nursery.start_soon(part.run)
@@ -82,10 +82,6 @@ class Provisioner:
         """Return why this node may start no service, or ""."""
         return self.receiver.why_behind() if self.receiver else ""
 
-    async def clear_for_start(self, service: ServiceConfig) -> str:
-        """Wait until the service may start, or return why it may not."""
-        return await self.trials.clear_for_start(service) if self.trials else ""
-
     def is_installing(self) -> bool:
         """Return whether this node has the pushed files, and its first attempt is under way."""
         return bool(self.receiver and self.receiver.is_installing and not self.receiver.problem)
@@ -97,6 +93,5 @@ class Provisioner:
     def remarks(self) -> Iterator[Remark]:
         yield from self.certificates.warnings()
         yield from self.statements.warnings()
-        yield from self.trials.remarks() if self.trials else ()
         if self.receiver and self.receiver.problem and (versions := self.receiver.versions()):
             yield PushNotInstalled(versions.cluster, self.receiver.problem)

@@ -17,14 +17,21 @@ from nefia.base.streams import Network
 from nefia.config import ServiceConfig
 from nefia.node.node import Node
 from nefia.services.checks.eligibility import Condition, EligibilityCheck
-from nefia.services.checks.health import Clearance, Health
+from nefia.services.checks.health import Health
 from nefia.services.conntrack.sync import ConntrackSync
 from nefia.services.data.acceptance import Acceptance
 from nefia.services.data.disk import Disk
 from nefia.services.data.keeper import DataKeeper
 from nefia.services.embedded import EmbeddedService
 from nefia.services.guard_client.fence_peers import update_fence_peers
-from nefia.services.interface import NO_SOCKETS, Guard, GuardedService, Service, Sockets
+from nefia.services.interface import (
+    NO_SOCKETS,
+    Guard,
+    GuardedService,
+    Service,
+    Sockets,
+    VersionSource,
+)
 from nefia.services.kinds import Parts, kind_of
 from nefia.services.tenure import TenureManager
 from nefia.services.virtual_ip.member_macs import MemberMacs
@@ -69,8 +76,8 @@ class ServiceFactory:
 
     `guard` is None if no service needs one. `network` must add no TLS of its own. `own` are the
     services of a program that embeds the node; they follow the configured ones. While `hold`
-    returns a reason, no service starts; if that lasts, the node is ineligible. Each start of a
-    service first awaits its `clearance`.
+    returns a reason, no service starts; if that lasts, the node is ineligible.
+    `versions` is None for a node that takes no part in pushes.
     """
 
     def __init__(
@@ -85,7 +92,7 @@ class ServiceFactory:
         own: Sequence[EmbeddedService] = (),
         hold: Callable[[], str] = lambda: "",
         is_installing: Callable[[], bool] = lambda: False,
-        clearance: Clearance | None = None,
+        versions: VersionSource | None = None,
         raft_addresses: Callable[[], Iterable[str]] = tuple,
         extensions: Iterable[MakeExtension] = (),
         sockets: Sockets = NO_SOCKETS,
@@ -102,7 +109,7 @@ class ServiceFactory:
         self._data.configure(self._configs)
         self.acceptance = Acceptance(node, self._data)
         self._health = Health(
-            node.node_id, clock, hold, node.failovers.note_outage, self._data, clearance
+            node.node_id, clock, hold, node.failovers.note_outage, self._data, versions
         )
         self.addresses = self._health.addresses
         self.addresses.configure(services)  # A witness must not have a virtual IP either.

@@ -171,6 +171,14 @@ class Interruptible(Protocol):
 
 
 @runtime_checkable
+class Migrates(Protocol):
+    """A service that may have the key `migrate`: a command."""
+
+    async def migrate(self, tenure: Tenure) -> None:
+        """Run that command inside the service's fence, and leave nothing. Raises ServiceFailed."""
+
+
+@runtime_checkable
 class ReloadsFiles(Protocol):
     """A service that may take changed `files` without a restart, and so in its turn: a unit."""
 
@@ -235,10 +243,38 @@ class DataSource:
         return []
 
 
+NO_VERSION = 0
+"""Stands for the files of a cluster that has had no push."""
+
+
+class VersionSource:
+    """Knows what the pushed versions ask of a start. This base class is for a node without pushes.
+
+    Such a node cannot tell new code from old, so its services migrate before each start.
+    """
+
+    def migration_due(self, name: str) -> int | None:
+        """Return the version for which the service's `migrate` has yet to succeed, if any."""
+        return NO_VERSION
+
+    async def note_migration(self, name: str, version: int) -> bool:
+        """Commit that it has succeeded. Return False if another version has come meanwhile."""
+        return True
+
+    def is_changed(self, name: str) -> bool:
+        """Return whether the service may have new code, which must wait for earlier migrations."""
+        return True
+
+    async def clearance(self, service: Supervisable) -> str:
+        """Record what the cluster must know before a start. Return why it may not begin, or ""."""
+        return ""
+
+
 class HealthSource:
     """Judges the health of services from outside. This base class finds all of them healthy."""
 
     data = DataSource()
+    versions = VersionSource()
 
     async def check(self, config: Supervisable, tenure: Tenure) -> str:
         """Run the service's check. Return its error, or "" if it passes or there is none."""
@@ -255,10 +291,6 @@ class HealthSource:
 
     def hold(self) -> str:
         """Return the reason why no service may start here now, or "". Running ones go on."""
-        return ""
-
-    async def clearance(self, config: Supervisable) -> str:
-        """Record what the cluster must know before a start. Return why it may not begin, or ""."""
         return ""
 
 

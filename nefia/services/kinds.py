@@ -72,6 +72,8 @@ class Kind:
     """A command that has to succeed once during its start, before its health checks."""
     before_start_seconds: float = 0.0
     """How long its start may take before `start_timeout` begins."""
+    migrate_seconds: float = 0.0
+    """How long its migration may take, or 0 if it has none."""
     prepares_machine: bool = False
     """Its start makes what any later service may need, such as an address or a schema."""
     failure_hint: Callable[[str], str] = lambda error: ""
@@ -113,7 +115,8 @@ def kind_of(config: Supervisable) -> Kind:
                 guarded=partial(service, config),
                 ready=config.ready,
                 before_start_seconds=config.before_start_timeout if config.before_start else 0.0,
-                prepares_machine=bool(config.before_start),
+                migrate_seconds=config.migrate_timeout if config.migrate else 0.0,
+                prepares_machine=bool(config.migrate or config.before_start),
                 failure_hint=partial(failure_hint, config),
             )
         case HookConfig():

@@ -12,13 +12,16 @@ failed start, a service holds up only those that need it. Suppose that `broker` 
 Without `requires`, a service needs each earlier one that prepares the machine, as a hook does, and
 each earlier one with which it shares files or data.
 
+A migration may take minutes. Meanwhile the later services start, unless the pushed version has
+changed them too: new code must not meet the old schema. That also holds after it has failed.
+
 Only a service's first start in a tenure has a turn, and its first after a reload has changed it. No
 service is stopped because one that it needs has failed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from nefia.config.schema.service_base import ServiceBase
 from nefia.config.sharing import Sharing
@@ -29,7 +32,8 @@ from nefia.services.supervised import Supervised
 class StartOrder:
     """The line of the services that have yet to start."""
 
-    def __init__(self) -> None:
+    def __init__(self, is_changed: Callable[[str], bool]) -> None:
+        self._is_changed = is_changed
         self._listed: dict[str, Supervised] = {}
         """All services, by name."""
         self._sharing = Sharing(())
@@ -67,7 +71,8 @@ class StartOrder:
     def turns(self) -> Iterator[Supervised]:
         """Give out the turns afresh, and yield each service that gets one.
 
-        It goes on to the next service if the caller has this one `leave`, or if it has failed.
+        It goes on to the next service if the caller has this one `leave`, or if it has failed or
+        migrates.
         """
         self._with_turn = set()
         self._causes = {}
@@ -82,12 +87,12 @@ class StartOrder:
             yield each
             if each not in self._line:
                 continue
-            if not each.has_failed:
+            if not (each.has_failed or each.awaits_migration):
                 return
             stalled.append(each)
 
     def _find_cause(self, each: Supervised, stalled: Sequence[Supervised]) -> Supervised | None:
-        """`stalled` are the earlier services that have failed, or that wait for such a one."""
+        """`stalled` are the earlier services that have failed or migrate, or wait for one."""
         if each.companion_of:
             return None  # It needs its own service, and waits for that outside the line.
         for earlier in stalled:
@@ -100,9 +105,13 @@ class StartOrder:
         return None
 
     def _needs(self, each: Supervised, earlier: Supervised) -> bool:
+        if earlier.awaits_migration and self._is_changed(each.name):
+            return True
         requires = each.service.config.requires
         if requires is not None:
             return earlier.name in requires
+        if earlier.awaits_migration and not earlier.has_failed:
+            return False
         return earlier.prepares_machine or self._sharing.exists_between(each.name, earlier.name)
 
 

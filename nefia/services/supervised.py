@@ -7,6 +7,7 @@ from functools import cached_property
 import trio
 from attrs import define, field
 
+from nefia.api.services import MIGRATE_RUNS
 from nefia.services import phases
 from nefia.services.interface import Interruptible, MayRunOnce, Service, ServiceState, StartsInParts
 from nefia.services.kinds import kind_of
@@ -45,6 +46,8 @@ class Supervised:
     """The looks at its files that are under way, and its reloads that wait for their turn."""
     position: int = 0
     """Its place in the list before the last reload. Outgoing services leave in reverse order."""
+    awaits_migration: bool = False
+    """Its last start has begun with a migration, which still runs or has failed."""
     check_error: str = ""
     """Why its check has not passed yet in its current start."""
 
@@ -64,6 +67,7 @@ class Supervised:
         self.failures = 0
         self.has_failed = False
         self.has_run = False
+        self.awaits_migration = False
 
     # What its configuration says.
 
@@ -108,6 +112,8 @@ class Supervised:
         """Why it is still starting, or which part of it has yet to recover."""
         if self.phase not in (Phase.STARTING, Phase.RUNNING):
             return ""
+        if self.phase is Phase.STARTING and self.awaits_migration:
+            return MIGRATE_RUNS
         if self.phase is Phase.STARTING and self.check_error:
             return f"its check says: {self.check_error}"
         return self.service.unready_part() if isinstance(self.service, StartsInParts) else ""

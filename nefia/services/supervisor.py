@@ -47,6 +47,7 @@ from nefia.services.interface import (
     BatchEnded,
     HealthSource,
     Interruptible,
+    Migrates,
     ReloadsFiles,
     Service,
     ServiceState,
@@ -113,7 +114,7 @@ class Supervisor:
         self.all.sort(key=lambda each: not each.is_vital)
         self._removed: list[Supervised] = []
         """The services that a reload has taken out of `all`, until nothing is left of them."""
-        self._to_start = StartOrder()
+        self._to_start = StartOrder(health.versions.is_changed)
         self._to_stop: list[Supervised] = []
         """The services that have to leave, in order. The first has its turn."""
         self._is_comparing = False
@@ -186,11 +187,13 @@ class Supervisor:
                 each.error = obstacle
                 return Event.BLOCK
             await trio.lowlevel.checkpoint_if_cancelled()
-        if obstacle := await self._health.clearance(each.service.config):
+        tenure = evolve(tenure, memory=self._memories(each.name))
+        if end := await self._migrate(each, tenure):
+            return end
+        if obstacle := await self._health.versions.clearance(each.service.config):
             each.error = obstacle
             return Event.BLOCK
         config = each.service.config
-        tenure = evolve(tenure, memory=self._memories(each.name))
         error = f"not ready within its start_timeout of {config.start_timeout:g} s"
         each.check_error = ""
 
@@ -215,10 +218,39 @@ class Supervisor:
                     return Event.READY
             except ServiceFailed as failure:
                 error = failure.message
-        await trio.lowlevel.checkpoint_if_cancelled()
-        each.service.fence()
         if each.check_error:
             error += f"; its check says: {each.check_error}"
+        return await self._end_failed_start(each, error)
+
+    async def _migrate(self, each: Supervised, tenure: Tenure) -> Event | None:
+        """Run the service's migration if one is due. Return None if the start may go on."""
+        versions = self._health.versions
+        seconds = kind_of(each.service.config).migrate_seconds
+        version = versions.migration_due(each.name) if seconds else None
+        each.awaits_migration = False
+        if version is None or not isinstance(each.service, Migrates):
+            return None
+        if self._hold():  # The files are not those of that version yet.
+            return Event.BLOCK
+        each.awaits_migration = True
+        self._advance()
+        error = f"migrate has not ended within its migrate_timeout of {seconds:g} s"
+        with self._clock.deadline_scope(self._clock.now() + seconds + GUARD_SECONDS):
+            try:
+                await each.service.migrate(tenure)
+                error = ""
+            except ServiceFailed as failure:
+                error = failure.message
+        if error:
+            return await self._end_failed_start(each, error)
+        if not await versions.note_migration(each.name, version):
+            return Event.BLOCK  # The next version may have a migration of its own.
+        each.awaits_migration = False
+        return None
+
+    async def _end_failed_start(self, each: Supervised, error: str) -> Event:
+        await trio.lowlevel.checkpoint_if_cancelled()
+        each.service.fence()
         if each.is_stale and each.phase is Phase.STARTING:
             # A reload has overtaken this start, so the failure may be the former version's.
             each.stop_reason = RECONFIGURED
@@ -447,7 +479,7 @@ class Supervisor:
                 self._running = None
                 self._stop_reason = None
                 self._all_have_run = False
-                self._to_start = StartOrder()
+                self._to_start = StartOrder(self._health.versions.is_changed)
                 self._to_stop = []
 
     def _enqueue(self, services: Sequence[Supervised]) -> None:

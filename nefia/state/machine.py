@@ -243,6 +243,7 @@ class Machine:
             commands.PutStatement: self.trials.store,
             commands.BeginTrial: self.trials.begin,
             commands.NotePreparation: self.trials.note_preparation,
+            commands.NoteMigration: self.trials.note_migration,
             commands.EndTrial: self.trials.end,
             commands.ApplicationCommand: _weakly(self._apply_to_application),
             **self._handlers_of_hub(),

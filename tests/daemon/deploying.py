@@ -26,6 +26,8 @@ from tests.tls.cluster import Cluster, new_ca, soon
 TIMEOUTS = {"heartbeat_timeout": "4s", "election_timeout": "4s", "leader_lease": "2s"}
 SHEBANG = "#!/bin/sh\n"
 CRASH_SECONDS = 6
+MIGRATE_SECONDS = 8
+MIGRATES = {"migrate": ["/bin/true"]}
 BAD = ("exits", "hangs", "crashes")
 
 
@@ -48,6 +50,15 @@ class ScriptedService(StubService):
         self.start_seconds = 8 if self.behaviour == "slow" else 0.01
         await super().start(tenure)
         site.last_runs[self.config.name] = self.script
+
+    async def migrate(self, tenure):
+        site = self._guard.site
+        script = self._read()
+        site.migrations.append((self.config.name, script))
+        site.on_migration(self.config.name, script)
+        await trio.sleep(MIGRATE_SECONDS)
+        if script.startswith("unmigratable"):
+            raise ServiceFailed(f"migrate of {script}: exit code 1")
 
     async def failed(self):
         with trio.move_on_after(CRASH_SECONDS if self.behaviour == "crashes" else 10**6):
@@ -81,6 +92,9 @@ class Deployments(Cluster):
         self.guards = {}
         self.prepared = []
         """The script of each start that has run `before_start`."""
+        self.migrations = []
+        """The service and the script of each migration that has begun."""
+        self.on_migration = lambda name, script: None
         self.last_runs = {}
         """Like `serving`, but a service also counts while it fails over."""
         self.broken = set()
@@ -155,9 +169,12 @@ class Deployments(Cluster):
         pushed = (each for each in listed["versions"] if each["verified"])
         return {int(each["name"]): each["result"] for each in pushed}
 
-    def scripts_of(self, member, version):
+    def bundle_of(self, member, version):
         history = History(Path(member.setup.config), member.node.cluster_id)
-        files = history.bundle(history.find(str(version))).files.items()
+        return history.bundle(history.find(str(version)))
+
+    def scripts_of(self, member, version):
+        files = self.bundle_of(member, version).files.items()
         return {Path(name).stem: it.content.decode().removeprefix(SHEBANG) for name, it in files}
 
     def codes(self, member):

@@ -156,10 +156,11 @@ async def test_old_code_never_follows_a_new_before_start(monkeypatch, is_recorde
         return ""
 
     if not is_recorded:
-        monkeypatch.setattr(TrialKeeper, "clear_for_start", at_once)
+        monkeypatch.setattr(TrialKeeper, "clearance", at_once)
     async with deployments(web=PREPARED | {"on_failure": "retry"}) as site:
         failed = await site.deploy(site.members[1], "exits 2")
         assert ("before_start of web" in failed.stderr) is is_recorded
+        assert ("migrate" in failed.stderr) is is_recorded
         assert (site.prepared[-1] == "exits 2") is is_recorded
 
 

@@ -1,10 +1,12 @@
 """Good and bad pushes and rollbacks, while servers crash and are cut off.
 
 The cluster ends on a good version, or on a failed one with its fault. A command that exits with 0
-has a version that serves.
+has a version that serves. No migration runs for a rollback, or again after its success was
+committed.
 """
 
 import os
+from functools import partial
 from itertools import count
 from random import Random
 
@@ -12,7 +14,7 @@ import pytest
 import trio
 
 from nefia.base.errors import EXIT_REVERTED
-from tests.daemon.deploying import BAD, SHEBANG, deployments
+from tests.daemon.deploying import BAD, MIGRATES, SHEBANG, deployments
 from tests.node.conftest import _few_logs  # noqa: F401 - logs would mix with the commands' output
 
 pytestmark = [
@@ -48,7 +50,7 @@ def scripts_on(member):
 
 
 def is_bad(script):
-    return script.split()[0] in BAD
+    return script.split()[0] in (*BAD, "unmigratable")
 
 
 async def command(site, random, number):
@@ -57,7 +59,7 @@ async def command(site, random, number):
     choice = random.random()
     edited = {}
     if choice < 0.75:
-        script = f"{random.choice([*BAD, 'good', 'good', 'slow'])} {number}"
+        script = f"{random.choice([*BAD, 'unmigratable', 'good', 'good', 'good', 'slow'])} {number}"
         edited = dict.fromkeys(random.choice([["web"], ["web"], NAMES]), script)
         for name in edited:
             site.edit(member, name, script)
@@ -74,6 +76,16 @@ async def command(site, random, number):
         assert edited.items() <= site.last_runs.items(), result.output
 
 
+def check_migration(site, name, script):
+    """No node may know of a success with this version, and that must not be a rollback."""
+    leader = next(each for each in site.running if each.node.services.is_serving)
+    version = leader.node.machine.trials.current.version
+    assert not site.bundle_of(leader, version).rollback_of
+    for member in site.running:
+        known = member.node.machine.trials.records.get(version)
+        assert known is None or name in known.unmigrated
+
+
 def is_settled(site):
     tables = [each.node.machine.trials for each in site.members]
     versions = {each.node.status().config_version.node for each in site.members}
@@ -83,7 +95,8 @@ def is_settled(site):
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_the_cluster_ends_on_a_good_version_or_with_a_fault(seed):
     random = Random(seed)
-    async with deployments() as site:
+    async with deployments(dns=MIGRATES, web=MIGRATES) as site:
+        site.on_migration = partial(check_migration, site)
         is_over = trio.Event()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(disturb, site, Random(random.random()), is_over)

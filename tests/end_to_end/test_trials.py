@@ -97,3 +97,34 @@ def test_good_and_bad_deployments(workdir):
         at_leisure(lambda: "version_failed" in json.dumps(third.call("status")), "it is a fault")
         standby.ok("config", "rollback", "--yes")
         assert page(url) == "good"
+
+
+def test_the_old_migrator_never_meets_the_new_schema(workdir):
+    """Like Knex, this one refuses a database with a migration that it does not know."""
+    [port] = free_ports(1)
+    url = f"http://127.0.0.1:{port}/"
+    workdir.chmod(0o755)
+    schema = workdir / "database/schema"
+    schema.parent.mkdir()
+    schema.write_text("0\n")
+
+    def write_version(number, mistake=""):
+        write_code(node, f"version {number}", mistake)
+        script = f"test $(tail -1 {schema}) -le {number} && echo {number} >>{schema}"
+        node.write("shop/migrate.sh", script)
+
+    with machines(workdir, 1) as (_, [node]):
+        write_version(1)
+        web = {"name": "web", "kind": "command", "files": [f"{node.seen}/shop"]}
+        web["migrate"] = ["/bin/sh", f"{node.seen}/shop/migrate.sh"]
+        web["run"] = ["/usr/bin/python3", f"{node.seen}/shop/app.py", str(port)]
+        node.found([web | {"check_http": url, "accept_local_data": [str(schema.parent)]}])
+        node.ok(*PUSH)
+        before = schema.read_text()
+
+        write_version(2, EXITS)
+        assert node.cli(*PUSH).returncode == EXIT_REVERTED
+        node.stop()
+        node.start()
+        at_leisure(lambda: page(url) == "version 1", "the old code starts on the new schema")
+        assert schema.read_text() == before + "2\n"

@@ -67,7 +67,7 @@ PLACEMENT_MUTANTS = (
     _mutant(
         "services: a broken service holds up all later ones",
         "services/start_order.py",
-        "if not each.has_failed:",
+        "if not (each.has_failed or each.awaits_migration):",
         "if True:",
         "node/test_node_requires.py::test_a_service_that_needs_no_broken_one_runs",
     ),

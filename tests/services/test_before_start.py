@@ -70,3 +70,34 @@ async def test_it_is_fenced_with_the_tenure(tmp_path):
         await over(guard)
         assert not still_runs(int((tmp_path / "pid").read_text()))
     assert not (tmp_path / "steps").exists()
+
+
+async def test_a_migration_runs_alone_and_leaves_nothing(tmp_path):
+    script = "sleep 100 & echo $! >pid; echo migrate $B >>steps"
+    keys = {"migrate": ("sh", "-c", script), "env": (("B", "env"),)}
+    config = migrating(tmp_path, "echo before >>steps", **keys)
+    async with open_guard([config], tmp_path, CLOCK) as guard:
+        await begin(guard)
+        service = guard.service(config)
+        await service.migrate(TENURE)
+        assert (tmp_path / "steps").read_text() == "migrate env\n"
+        assert not still_runs(int((tmp_path / "pid").read_text()))
+        await service.start(TENURE)
+        steps = "migrate env\nbefore\nrun\n"
+        await eventually(lambda: (tmp_path / "steps").read_text() == steps)
+
+
+@pytest.mark.parametrize(
+    ("script", "limit", "said"),
+    [
+        ("echo no such table; exit 3", 600, "migrate: exit code 3: no such table"),
+        ("sleep 100", 0.2, "migrate took longer than its limit of 0.2 s"),
+    ],
+)
+async def test_a_migration_fails_with_its_own_name(tmp_path, script, limit, said):
+    keys = {"migrate": ("sh", "-c", f"sleep 0.05; {script}"), "migrate_timeout": limit}
+    config = migrating(tmp_path, "true", start_timeout=0.01, **keys)
+    async with open_guard([config], tmp_path, CLOCK) as guard:
+        await begin(guard)
+        with pytest.raises(ServiceFailed, match=said):
+            await guard.service(config).migrate(TENURE)

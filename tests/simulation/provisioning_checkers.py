@@ -120,8 +120,9 @@ class ProvisioningCheckers:
 
     def _requested(self, name: str, request: dict[str, Any]) -> None:
         if request["action"] == "config_push":
-            version = version_of(decode_statement(request["statement"]))
-            self.signed[version] = self._world.up[name].raft.log.configuration_index
+            for signed in filter(None, (request["statement"], request.get("fallback"))):
+                version = version_of(decode_statement(signed))
+                self.signed[version] = self._world.up[name].raft.log.configuration_index
 
     def _answered(self, name: str, request: dict[str, Any], result: dict[str, Any]) -> None:
         if request["action"] != "config_push":

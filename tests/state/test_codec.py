@@ -213,9 +213,12 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.PostponeTask("2", 5, "busy", 7),
     c.RetryTask("1", in_place=True),
     c.SweepTasks("dead", in_place=True),
-    c.BeginTrial(3, 1_790_000_000, b"d", b"s", ("web",), wire_records.FALLBACK, "why", True),
+    c.BeginTrial(
+        3, 1_790_000_000, b"d", b"s", ("web",), wire_records.FALLBACK, "why", True, ("web",)
+    ),
     c.NotePreparation(3, "web"),
     c.EndTrial(3, "exit code 1", "a secret differs"),
+    c.NoteMigration(3, "web"),
 )
 
 CHANGE_EXAMPLES = tuple(Change(1_234_567, "r-1", command) for command in COMMAND_EXAMPLES)

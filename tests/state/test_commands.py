@@ -54,6 +54,7 @@ GOOD: list[Command] = [
     commands.BeginTrial(1, 0, b"", b"", ("web",)),
     commands.NotePreparation(1, "web"),
     commands.EndTrial(1),
+    commands.NoteMigration(1, "web"),
     commands.PushBeaconEvent((commands.NewTask(b"1", key="k"),), "\N{GRINNING FACE}" * 255),
     commands.PushClusterEvent((commands.NewTask(b"1", key="k"),)),
     commands.AckAction("1", 1, b"null"),

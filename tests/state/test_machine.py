@@ -275,6 +275,7 @@ STRANGE: list[Command] = [
     commands.BeginTrial(HUGE, -HUGE, b"", b"", (NO_TEXT,), None, NO_TEXT),
     commands.NotePreparation(HUGE, NO_TEXT),
     commands.EndTrial(HUGE, NO_TEXT),
+    commands.NoteMigration(HUGE, NO_TEXT),
     commands.BeginRestore(NO_TEXT, HUGE, HUGE, HUGE, -HUGE, HUGE),
     commands.RestorePart(NO_TEXT, 0, b"\xc1", b""),
     commands.EndRestore(NO_TEXT, HUGE, HUGE),

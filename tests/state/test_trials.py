@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from nefia.state.cluster.trials import KEPT_TRIALS
-from nefia.state.commands import BeginTrial, EndTrial, NotePreparation, PutStatement
+from nefia.state.commands import BeginTrial, EndTrial, NoteMigration, NotePreparation, PutStatement
 from nefia.state.machine import Machine
 from nefia.state.records import Fallback
 from tests.state.state_driver import Driver
@@ -80,3 +80,17 @@ def test_only_the_newest_trials_are_kept_and_a_snapshot_has_them(driver):
     assert len(loaded.trials.in_order()) == KEPT_TRIALS
     assert loaded.trials.open == driver.machine.trials.open
     assert loaded.digest() == driver.machine.digest()
+
+
+def test_a_migration_stays_due_until_it_has_succeeded_or_is_rolled_back(driver):
+    def due_after(command):
+        driver.do(command)
+        return driver.machine.trials.current.unmigrated
+
+    both = ("web", "jobs")
+    assert due_after(replace(push(3, "web"), migrating=both)) == ("web",)
+    assert due_after(replace(push(4, "jobs"), migrating=both)) == both
+    assert driver.refused(NoteMigration(3, "web")) == "conflict"
+    assert due_after(NoteMigration(4, "web")) == ("jobs",)
+    assert due_after(replace(push(5), migrating=both)) == ("jobs",)
+    assert due_after(push(6, "jobs")) == ()

@@ -205,5 +205,5 @@ RECORDS: tuple[Record, ...] = (
     MAPPING,
     HostOrder("default", "web-1", 70_000, 3),
     TaskPlace(4, 60_000),
-    Trial(3, ("web",), "failed", FALLBACK, "a secret differs", True, ("web",), "exit code 1", 2),
+    Trial(3, ("web",), "failed", FALLBACK, "a secret", True, ("web",), "exit code 1", 2, ("web",)),
 )

@@ -30,7 +30,7 @@ def files_used_by(service: ServiceBase, services: Iterable[ServiceBase]) -> list
 
 
 def _paths_named_by(service: ServiceBase) -> Iterator[str]:
-    keys = ("before_start", "run", "on_promote")
+    keys = ("migrate", "before_start", "run", "on_promote")
     words = [word for key in keys for word in getattr(service, key, ())]
     if not words:
         return

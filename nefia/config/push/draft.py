@@ -38,7 +38,7 @@ from nefia.config.service_files import MAX_SCRIPT_BYTES, files_of, named_paths
 
 KEY_LEVELS = dict.fromkeys(("accept_unfenced", *DATA_KEYS, *GRANT_KEYS), SAFE_DEFAULTS_LEVEL)
 KEY_LEVELS |= dict.fromkeys(("before_start", "before_start_timeout", "umask"), SAFE_DEFAULTS_LEVEL)
-KEY_LEVELS |= dict.fromkeys(("reload", "requires"), TRIALS_LEVEL)
+KEY_LEVELS |= dict.fromkeys(("reload", "requires", "migrate", "migrate_timeout"), TRIALS_LEVEL)
 """The feature level from which a member can load a service with each of these keys."""
 
 
@@ -57,6 +57,8 @@ class Draft:
     """Each service's `accept_local_data`."""
     services: set[str]
     """The services that differ from the version in force. Empty without a copy of that."""
+    migrating: tuple[str, ...]
+    """The services with `migrate`, unless this is a rollback."""
 
 
 def draft(
@@ -67,6 +69,7 @@ def draft(
     before = stored_plan(running, history, last)
     places: dict[str, list[Place]] = {}
     local: dict[str, list[str]] = {}
+    migrating: tuple[str, ...] = ()
     if source.rollback_of:
         data = _repacked(running, node_id, history, source)
     elif history.store.is_interrupted():
@@ -80,6 +83,7 @@ def draft(
         data = bundle.pack(config, source.salt, _origin(node_id, source))
         places = places_by_service(config.services)
         local = local_data_of(config.services)
+        migrating = tuple(each.name for each in config.services if getattr(each, "migrate", ()))
         if before and not source.force:
             _require_still_copied(config, before)
             _require_built(config, before, Bundle.decode(data))
@@ -95,6 +99,7 @@ def draft(
         places=places,
         local=local,
         services=Outline.of(before).changed_by(running, plan) if before else set(),
+        migrating=migrating,
     )
 
 

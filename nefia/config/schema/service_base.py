@@ -158,8 +158,8 @@ class ServiceBase:
             "",
             "The earlier services that it [waits for](../guides/services.md#start-and-failure) "
             "while they cannot start. `[]` means none. Without the key, these are each hook, "
-            "address, tunnel, oneshot unit and command with `before_start`, and each service with "
-            "which it shares files or data.",
+            "address, tunnel, oneshot unit and command with `migrate` or `before_start`, and each "
+            "service with which it shares files or data.",
         ),
     )
     env: tuple[tuple[str, str], ...] = field(

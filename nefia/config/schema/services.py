@@ -57,7 +57,7 @@ DEFAULT_ROUTE = "default"
 CONNTRACK_PROGRAMS = {"conntrackd": "conntrackd", "nft": "nftables"}
 """The programs that `flows` needs, and their packages."""
 STOP_SIGNALS = ("TERM", "INT", "QUIT", "HUP", "USR1", "USR2", "WINCH")
-IN_DIRECTORY = ("before_start", "run", "ready", "check")
+IN_DIRECTORY = ("migrate", "before_start", "run", "ready", "check")
 """The keys of the commands that run in `directory`. They run only on the leader, whereas a standby
 may not have the directory mounted."""
 
@@ -383,13 +383,26 @@ class CommandConfig(ProgramBase):
     run: tuple[str, ...] = field(
         metadata=described(ARGUMENTS, None, "The program and its arguments.")
     )
+    migrate: tuple[str, ...] = field(
+        default=(),
+        metadata=described(
+            ARGUMENTS,
+            "",
+            "A command that must exit with 0 [once for each pushed version]"
+            "(../guides/services.md#migrations) that changes the service, before that starts. It "
+            "never runs for a rollback. Otherwise it is like `before_start`.",
+        ),
+    )
+    migrate_timeout: float = setting(
+        duration("10ms", "24h"), "10m", "The start has failed if `migrate` takes longer."
+    )
     before_start: tuple[str, ...] = field(
         default=(),
         metadata=described(
             ARGUMENTS,
             "",
-            "A command that must exit with 0 before each start of `run`, such as a migration. It "
-            "has the same user, directory and variables, and is fenced in the same way.",
+            "A command that must exit with 0 before each start of `run`. It has the "
+            "same user, directory and variables, and is fenced in the same way.",
         ),
     )
     before_start_timeout: float = setting(
@@ -409,7 +422,8 @@ class CommandConfig(ProgramBase):
     directory: str | None = setting(
         optional(ABSOLUTE_PATH, absent=None),
         "",
-        "The working directory of `before_start`, `run`, `ready` and `check`. It does not apply to "
+        "The working directory of `migrate`, `before_start`, `run`, `ready` and `check`. It does "
+        "not apply to "
         "`can_run` and `validate`, since a standby may not have it mounted. Empty: the guard's, "
         "which is `/` under systemd.",
     )

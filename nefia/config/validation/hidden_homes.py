@@ -37,7 +37,7 @@ def why_hidden(path: str) -> str:
 
 def notes_on_homes(service: ServiceBase) -> Iterator[str]:
     """Yield a note if this process finds what a service starts, but the units would not. Blocks."""
-    keys = ("before_start", "run", "on_promote", "on_demote")
+    keys = ("migrate", "before_start", "run", "on_promote", "on_demote")
     commands = {key: getattr(service, key, ()) for key in keys}
     programs = [search_path(service, key).find(argv[0]) for key, argv in commands.items() if argv]
     paths = [service.directory_for("run"), *programs]

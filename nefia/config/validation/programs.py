@@ -27,7 +27,7 @@ from nefia.config.schema.top_level import Config
 
 CommandLine: TypeAlias = Sequence[str]
 
-CODE_KEYS = ("before_start", "run", "on_promote", "on_demote")
+CODE_KEYS = ("migrate", "before_start", "run", "on_promote", "on_demote")
 """The keys whose scripts are a service's own code, which must be equal on all servers."""
 
 SHELL = re.compile(r"(ba|da|z|k)?sh")

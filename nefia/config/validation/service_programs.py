@@ -20,7 +20,7 @@ from nefia.config.schema.services import ServiceConfig
 from nefia.config.validation.hidden_homes import why_hidden
 from nefia.config.validation.programs import INTERPRETERS, SHELL, CommandLine
 
-NEEDED_TO_START = ("before_start", "run", "on_promote", "ready", "check")
+NEEDED_TO_START = ("migrate", "before_start", "run", "on_promote", "ready", "check")
 """The keys of the commands without which a service never becomes ready."""
 
 _PLAIN_WORD = re.compile(r"[\w./@%+-]+")

@@ -84,7 +84,7 @@ def open_env_files(services: Iterable[ServiceBase]) -> Iterator[EnvFileWritable]
 
 
 def code_files(service: ProgramBase) -> Iterator[str]:
-    for key in ("before_start", "run", "on_promote", "on_demote"):
+    for key in ("migrate", "before_start", "run", "on_promote", "on_demote"):
         yield from code_of(" ".join(getattr(service, key, ())), search_path(service, key))
 
 

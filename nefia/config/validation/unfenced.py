@@ -32,7 +32,7 @@ from nefia.config.scripts import scripts_of, without_remote
 from nefia.config.validation import reactor
 from nefia.config.validation.findings import Finding
 
-STARTING_KEYS = ("before_start", "run", "on_promote")
+STARTING_KEYS = ("migrate", "before_start", "run", "on_promote")
 CHECKING_KEYS = ("ready", "check")
 """A check often repairs what it finds, as in `systemctl is-active a || systemctl start a`."""
 
@@ -203,7 +203,7 @@ def _faults(service: ServiceBase, key: str, command: str, place: str) -> Iterato
     # An `on_demote` is no fence: it may run late, and an enabled unit starts at a standby's boot.
     leaves_unit = _STARTS_UNIT.search(command)
     # For `run`, systemd-run has a fault of its own.
-    systemd_run = _SYSTEMD_RUN if key == "before_start" else _DETACHED_SYSTEMD_RUN
+    systemd_run = _SYSTEMD_RUN if key in ("migrate", "before_start") else _DETACHED_SYSTEMD_RUN
     leaves_transient_unit = key != "run" and systemd_run.search(command)
     if leaves_unit or leaves_transient_unit:
         yield UnitNotFenced(service.name, key, place)

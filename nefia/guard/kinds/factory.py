@@ -97,9 +97,12 @@ def kind_of(config: ServiceConfig) -> GuardKind:
 
 
 def _command_plan(config: CommandConfig, start: Start) -> Plan:
-    before = Run(config.before_start, what="before_start", seconds=config.before_start_timeout)
+    """For a migration, the daemon sends the service without its `run`."""
+    first = Run(config.before_start, what="before_start", seconds=config.before_start_timeout)
+    if not config.run:
+        first = Run(config.migrate, what="migrate", seconds=config.migrate_timeout)
     return Plan(
-        start=(before,) if config.before_start else (),
+        start=(first,) if first.argv else (),
         main=config.run,
         declared=config.declared,
         is_confined=start.is_confined,

@@ -21,6 +21,7 @@ from nefia.base.text import listed
 from nefia.config import Config
 from nefia.config.data_places import Place, layout_of
 from nefia.config.kinds import problems
+from nefia.config.push.draft import Draft
 from nefia.config.push.plan import lacking
 from nefia.config.service_files import files_in_keys
 from nefia.config.validation.cluster import why_restart_needed
@@ -119,6 +120,21 @@ def require_accepted(node: Node, places: Mapping[str, Sequence[Place]], local: L
             f"{listed([*holders.values()])}, but all data of a cluster has one holder",
             hint="move one of them, as docs/guides/data.md describes",
         )
+
+
+def require_holders(node: Node, drafted: Draft, absent: Container[str]) -> None:
+    """Raise Conflict if a migration is due, and the node with its service's data is down."""
+    for name in drafted.migrating:
+        if drafted.changes is not None and name not in drafted.services:
+            continue
+        for place in drafted.places.get(name, ()):
+            record = record_of(node.machine.service_lease, place.path)
+            if record and record.holder in absent:
+                raise Conflict(
+                    f"migrate of {name} cannot run, since {record.holder} has {place.path} and "
+                    "is not reachable",
+                    hint=f"start {record.holder}, and push again",
+                )
 
 
 def _units_of(config: Config) -> set[str]:

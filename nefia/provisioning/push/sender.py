@@ -58,7 +58,7 @@ from nefia.provisioning.push.messages import (
     Store,
 )
 from nefia.provisioning.push.receiver import AWAIT_SECONDS, VALIDATION_SECONDS, Receiver, version_of
-from nefia.provisioning.push.requirements import require_accepted, require_one_link
+from nefia.provisioning.push.requirements import require_accepted, require_holders, require_one_link
 from nefia.provisioning.statements import Statements
 from nefia.state.cluster.statements import decode_statement, decode_submission, encode_submission
 from nefia.state.commands import BeginTrial, PutStatement
@@ -148,6 +148,7 @@ class Sender:
         is_needless = is_same and not is_retry and await self._is_confirmed(version - 1, absent)
         if not is_needless:
             self._require_majority(answers)
+            require_holders(self._node(), drafted, absent)
         if not source.rollback_of:  # This node's files are the new ones already.
             changes[self._node().node_id] = drafted.changes or []
         return PushChecked(version, changes, absent, is_needless, unequal)
@@ -214,6 +215,7 @@ class Sender:
                 fallback=await self._keep_fallback(request, source, version.number + 1),
                 stays_because=request.stays_because,
                 no_revert=request.no_revert,
+                migrating=drafted.migrating,
             )
             trial.check()
             try:

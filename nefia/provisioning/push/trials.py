@@ -6,11 +6,13 @@ it, and the next leader takes it over. `judge` has the rule for the verdict.
 Going back is a rollback that the operator has signed beforehand. It must do no harm. The command
 has signed none if a secret differs (`config.push.fallback`). What can only be known later is
 checked here: whether a `before_start` has begun, and whether a rollback would need `--force` now.
+
+The trial's record also says whose `migrate` is due, which the supervisor asks before each start.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 
 import structlog
@@ -20,16 +22,16 @@ from nefia.admin.actions.action import performs
 from nefia.api.pushes import ConfigTrials, Trials, VersionTrial
 from nefia.api.remarks import Remark
 from nefia.api.remarks.trials import VersionFailed, VersionReverted
-from nefia.base.errors import NefiaError, ShuttingDown
+from nefia.base.errors import NefiaError
 from nefia.base.text import listed
-from nefia.config import ServiceConfig
 from nefia.node.node import Node
 from nefia.provisioning.clocks_and_io import Surroundings
 from nefia.provisioning.push.judge import Judge, Verdict
 from nefia.provisioning.push.receiver import Receiver
 from nefia.provisioning.push.sender import Sender
+from nefia.services.interface import NO_VERSION, Supervisable, VersionSource
 from nefia.state.cluster.trials import TrialTable
-from nefia.state.commands import EndTrial, NotePreparation
+from nefia.state.commands import EndTrial, NoteMigration, NotePreparation
 from nefia.state.records import Refusal, Trial, trial_text
 
 LOOK_SECONDS = 0.1
@@ -39,33 +41,36 @@ RETRY_SECONDS = 0.2
 _log = structlog.get_logger("nefia.push")
 
 
-class TrialKeeper:
-    """One daemon's part in the trials. `node` raises NefiaError while none runs."""
+class TrialKeeper(VersionSource):
+    """One daemon's part in the trials. Call `attach` for each node that the daemon starts."""
 
-    def __init__(
-        self, outside: Surroundings, node: Callable[[], Node], receiver: Receiver, sender: Sender
-    ) -> None:
+    _node: Node
+
+    def __init__(self, outside: Surroundings, receiver: Receiver, sender: Sender) -> None:
         self._outside = outside
-        self._node = node
         self._receiver = receiver
         self._sender = sender
 
+    def attach(self, node: Node) -> None:
+        self._node = node
+        node.leader_tasks.append(self._lead)
+        node.conditions.add_source(self._remarks)
+
     @property
     def _table(self) -> TrialTable:
-        return self._node().replica.applier.machine.trials
+        return self._node.replica.applier.machine.trials
 
     # The leader's task.
 
-    async def lead(self) -> None:
+    async def _lead(self) -> None:
         """Bring each trial to its end, until cancelled."""
-        with suppress(ShuttingDown):
-            while True:
-                trial = await self._next_trial()
-                if verdict := await self._watch(trial):
-                    await self._conclude(trial.version, verdict)
+        while True:
+            trial = await self._next_trial()
+            if verdict := await self._watch(trial):
+                await self._conclude(trial.version, verdict)
 
     async def _next_trial(self) -> Trial:
-        replica = self._node().replica
+        replica = self._node.replica
         has_begun = trio.Event()
 
         def observe() -> None:  # A task that woke for each entry would slow the writes down.
@@ -87,6 +92,12 @@ class TrialKeeper:
 
     async def _watch(self, trial: Trial) -> Verdict | None:
         """Return the verdict, or None if another version has come first."""
+        verdict = await self._judge(trial)
+        if verdict and not verdict.error and self._restart_unmigrated():
+            return await self._judge(trial)
+        return verdict
+
+    async def _judge(self, trial: Trial) -> Verdict | None:
         judge = Judge(trial.services)
         while self._if_open(trial.version):
             if verdict := self._look(judge, trial.version):
@@ -94,13 +105,27 @@ class TrialKeeper:
             await self._outside.sleep(LOOK_SECONDS)
         return None
 
+    def _restart_unmigrated(self) -> bool:
+        """Restart the services that run without their migration, and return whether there are any.
+
+        The push has not restarted a service that had the new files already, as after a reload.
+        """
+        trial = self._table.open
+        has_restarted = False
+        for name in trial.unmigrated if trial else ():
+            with suppress(NefiaError):  # An operator has stopped it, so it migrates at its start.
+                self._node.services.restart(name)
+                has_restarted = True
+        return has_restarted
+
     def _look(self, judge: Judge, version: int) -> Verdict | None:
         """Until the services have seen their new files, their status is the former version's."""
-        node = self._node()
+        node = self._node
         receiver = self._receiver
         now = self._outside.clock.now()
         if receiver.is_installing and not receiver.problem:
             return judge.wait(now, stalled_by="")
+        # A witness may lead for a moment. It has no files, and no services that could fail.
         if receiver.in_force.number != version or receiver.why_behind():
             why = receiver.why_not_installed()
             return judge.wait(now, stalled_by=f"{node.node_id} has not installed it: {why}")
@@ -112,9 +137,9 @@ class TrialKeeper:
         """Commit the verdict. A `before_start` may get ahead of it, so each attempt asks anew."""
         error = trial_text(verdict.error)
         while trial := self._if_open(version):
-            stays_because = trial_text(await self._why_it_stays(trial)) if error else ""
             with suppress(NefiaError):
-                outcome = await self._node().replica.change(EndTrial(version, error, stays_because))
+                stays_because = trial_text(await self._why_it_stays(trial)) if error else ""
+                outcome = await self._node.replica.change(EndTrial(version, error, stays_because))
                 if not isinstance(outcome, Refusal):
                     _log_verdict(version, error, stays_because)
                     return
@@ -132,7 +157,26 @@ class TrialKeeper:
 
     # The start of a service.
 
-    async def clear_for_start(self, service: ServiceConfig) -> str:
+    def migration_due(self, name: str) -> int | None:
+        trial = self._table.current
+        if trial is None:
+            return NO_VERSION
+        return trial.version if name in trial.unmigrated else None
+
+    async def note_migration(self, name: str, version: int) -> bool:
+        while version != NO_VERSION:
+            try:
+                outcome = await self._node.replica.change(NoteMigration(version, name))
+            except NefiaError:
+                await self._outside.sleep(RETRY_SECONDS)
+            else:
+                return not isinstance(outcome, Refusal)
+        return self._table.current is None
+
+    def is_changed(self, name: str) -> bool:
+        return self._table.current is None or self._table.is_unproven(name)
+
+    async def clearance(self, service: Supervisable) -> str:
         """Record that an unproven `before_start` is about to run. Return why it must not, or "".
 
         It may change a database for good. The commit comes first, so that either the cluster goes
@@ -140,19 +184,16 @@ class TrialKeeper:
         """
         if not getattr(service, "before_start", ()):
             return ""
-        try:
-            while not (hold := self._receiver.why_behind()):
-                trial = self._table.current
-                if trial is None or service.name in trial.prepared:
-                    return ""
-                if not self._table.is_unproven(service.name):
-                    return ""
-                try:
-                    await self._node().replica.change(NotePreparation(trial.version, service.name))
-                except NefiaError:
-                    await self._outside.sleep(RETRY_SECONDS)
-        except ShuttingDown as error:
-            return error.message
+        while not (hold := self._receiver.why_behind()):
+            trial = self._table.current
+            if trial is None or service.name in trial.prepared:
+                return ""
+            if not self._table.is_unproven(service.name):
+                return ""
+            try:
+                await self._node.replica.change(NotePreparation(trial.version, service.name))
+            except NefiaError:
+                await self._outside.sleep(RETRY_SECONDS)
         return hold
 
     # What operators see.
@@ -160,23 +201,22 @@ class TrialKeeper:
     @performs(ConfigTrials)
     async def trials(self, request: ConfigTrials) -> Trials:
         if request.consistency == "linearizable":
-            await self._node().replica.read()
+            await self._node.replica.read()
         return Trials([*map(_shown, self._table.in_order())])
 
-    def remarks(self) -> Iterator[Remark]:
-        with suppress(NefiaError):
-            trial = self._table.current
-            if trial and trial.state == "failed":
-                yield VersionFailed(trial.version, trial.error, trial.stays_because)
-            elif trial and (failed := self._table.records.get(trial.replaces)) and failed.fallback:
-                yield VersionReverted(failed.version, failed.fallback.to, failed.error)
+    def _remarks(self) -> Iterator[Remark]:
+        trial = self._table.current
+        if trial and trial.state == "failed":
+            yield VersionFailed(trial.version, trial.error, trial.stays_because)
+        elif trial and (failed := self._table.records.get(trial.replaces)) and failed.fallback:
+            yield VersionReverted(failed.version, failed.fallback.to, failed.error)
 
 
 def _in_words(barrier: Trial) -> str:
     if barrier.prepared:
         return (
             f"before_start of {listed(barrier.prepared)} has begun with version {barrier.version}, "
-            "and the earlier code may not work with what that has changed"
+            "and may have changed a database; put a migration into migrate instead"
         )
     if barrier.no_revert:
         return f"version {barrier.version} was pushed with --no-revert"

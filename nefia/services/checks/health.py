@@ -8,24 +8,19 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TypeAlias
 
 import trio
 
 from nefia.base.clock import NodeClock, sleep
-from nefia.config import ServiceConfig
 from nefia.config.schema.service_base import ServiceBase
 from nefia.guard import NODE_ID
 from nefia.services.checks.client import Checks
 from nefia.services.checks.helper import CANNOT_START
 from nefia.services.checks.network import check_http, check_tcp, shown_url
-from nefia.services.interface import DataSource, HealthSource, Supervisable, Tenure
+from nefia.services.interface import DataSource, HealthSource, Supervisable, Tenure, VersionSource
 from nefia.services.kinds import kind_of
 from nefia.services.links import Links
 from nefia.services.virtual_ip.conflict_monitor import AddressMonitor
-
-Clearance: TypeAlias = Callable[[ServiceConfig], Awaitable[str]]
-"""See `HealthSource.clearance`."""
 
 
 class Health(HealthSource):
@@ -38,9 +33,9 @@ class Health(HealthSource):
         hold: Callable[[], str] = lambda: "",
         note_outage: Callable[[float], None] = lambda since: None,
         data: DataSource = HealthSource.data,
-        clearance: Clearance | None = None,
+        versions: VersionSource | None = None,
     ) -> None:
-        self._clearance = clearance
+        self.versions = versions or VersionSource()
         self.data = data
         self.note_outage = note_outage
         """Takes the time since which the services have not worked, once a check is sure of it."""
@@ -65,11 +60,6 @@ class Health(HealthSource):
         environment = tenure.environment("leader", config)
         error = await self._run(config, "ready", ready, config.start_timeout, environment)
         return error or await self._ask(config, "check", environment)
-
-    async def clearance(self, config: Supervisable) -> str:
-        if self._clearance is None or not isinstance(config, ServiceConfig):
-            return ""
-        return await self._clearance(config)
 
     async def can_run(self, config: ServiceBase) -> str:
         """Run the service's `can_run` checks. Return why it could not run here, or ""."""

@@ -59,7 +59,7 @@ POLL_SECONDS = 3.0
 """The pause between checks of a tunnel's interface, and of the guard's last status."""
 MAX_READS = 2
 """The most threads that may be blocked on a hung disk. Each attempt to start can leave one."""
-STARTS = ("before_start", "run", "on_promote", "config")
+STARTS = ("migrate", "before_start", "run", "on_promote", "config")
 """The keys whose scripts make up a running service. Those of checks are read at each check."""
 
 
@@ -117,17 +117,19 @@ class ExternalService(Generic[C]):
             self._scripts = await self._script_digests()
             self._note_files(await self._file_digests())
             config = await self._with_env_file()
-            await tenure.sockets.open_for(config)
-            environment = tenure.environment("leader", config)
-            if works_for_own_daemon(config):
-                environment[STATE_DIR] = str(self._guard.state_dir.absolute())
-            start = Start(0, to_section(config), environment)
-            error = await self._start(start)
+            error = await self._start(await self._start_message(tenure, config))
         except (GuardLost, GuardMessageMalformed, ServiceFailed) as failure:
             error = failure.message
         if error:
             raise ServiceFailed(f"{self.config.name} did not start: {error}")
         self._guard.send(Ask(self.config.name))
+
+    async def _start_message(self, tenure: Tenure, config: ServiceConfig) -> Start:
+        await tenure.sockets.open_for(config)
+        environment = tenure.environment("leader", config)
+        if works_for_own_daemon(config):
+            environment[STATE_DIR] = str(self._guard.state_dir.absolute())
+        return Start(0, to_section(config), environment)
 
     def _note_files(self, files: dict[str, bytes]) -> None:
         if self._intended is None:
@@ -321,6 +323,18 @@ class CommandService(ProgramService[CommandConfig]):
             return await super()._start(replace(start, is_confined=is_confined(self.config)))
         finally:
             self._is_preparing = False
+
+    async def migrate(self, tenure: Tenure) -> None:
+        """The guard runs it as a start without `run`, and the stop then removes what is left."""
+        try:
+            await self._take_name()
+            config = evolve(cast(CommandConfig, await self._with_env_file()), run=())
+            error = await self._start(await self._start_message(tenure, config))
+            error = error or await self._stop("its migration has ended")
+        except (GuardLost, GuardMessageMalformed, ServiceFailed) as failure:
+            error = failure.message
+        if error:
+            raise ServiceFailed(f"{self.config.name} did not start: {error}")
 
     def unready_part(self) -> str:
         return BEFORE_START_RUNS if self._is_preparing else ""

@@ -17,7 +17,7 @@ from itertools import takewhile
 from msgspec.structs import replace
 
 from nefia.state.cluster.statements import StatementTable
-from nefia.state.commands import BeginTrial, EndTrial, NotePreparation, PutStatement
+from nefia.state.commands import BeginTrial, EndTrial, NoteMigration, NotePreparation, PutStatement
 from nefia.state.records import MAX_TRIED_SERVICES, Outcome, Refusal, TimeOutcome, Trial
 from nefia.state.tables import Table
 
@@ -84,10 +84,11 @@ class TrialTable(Table[int, Trial]):
         """Put a version on trial. Repeating that changes nothing."""
         if self._statements.records.get("config") == command.statement:
             return TimeOutcome()
-        services = _to_try(command.services, self.current)
+        unmigrated = _to_migrate(command, self.current)
+        services = _joined(_to_try(command.services, self.current), unmigrated)
         outcome = self.store(PutStatement.of(command.statement), now)
         if not isinstance(outcome, Refusal):
-            self._add(replace(command.trial, services=services))
+            self._add(replace(command.trial, services=services, unmigrated=unmigrated))
         return outcome
 
     def note_preparation(self, command: NotePreparation, _: int) -> Outcome:
@@ -95,6 +96,14 @@ class TrialTable(Table[int, Trial]):
         if trial is None or trial.version != command.version:
             return Refusal("conflict", f"Version {command.version} is not the newest.")
         self.put(trial.version, replace(trial, prepared=_joined(trial.prepared, [command.service])))
+        return TimeOutcome()
+
+    def note_migration(self, command: NoteMigration, _: int) -> Outcome:
+        trial = self.current
+        if trial is None or trial.version != command.version:
+            return Refusal("conflict", f"Version {command.version} is not the newest.")
+        others = tuple(name for name in trial.unmigrated if name != command.service)
+        self.put(trial.version, replace(trial, unmigrated=others))
         return TimeOutcome()
 
     def end(self, command: EndTrial, now: int) -> Outcome:
@@ -134,6 +143,14 @@ def _to_try(changed: tuple[str, ...], before: Trial | None) -> tuple[str, ...]:
     if before.state == "failed" and changed:
         return changed
     return _joined(changed, before.services)
+
+
+def _to_migrate(push: BeginTrial, before: Trial | None) -> tuple[str, ...]:
+    """A migration is due if its service has changed, or if it has not succeeded since it did."""
+    if before is None:
+        return push.migrating
+    due = {*push.services, *before.unmigrated}
+    return tuple(name for name in push.migrating if name in due)
 
 
 def _joined(first: Iterable[str], second: Iterable[str]) -> tuple[str, ...]:

@@ -23,6 +23,8 @@ class BeginTrial(Command, frozen=True, tag=140):
     fallback: Fallback | None = None
     stays_because: str = ""
     no_revert: bool = False
+    migrating: tuple[str, ...] = ()
+    """The services with `migrate`, changed or not. A rollback names none."""
 
     @classmethod
     def of(cls, signed: Statement) -> BeginTrial:
@@ -40,6 +42,7 @@ class BeginTrial(Command, frozen=True, tag=140):
             fallback=self.fallback,
             stays_because=self.stays_because,
             no_revert=self.no_revert,
+            unmigrated=self.migrating,
         )
 
     def check(self) -> None:
@@ -75,3 +78,16 @@ class EndTrial(Command, frozen=True, tag=142):
 
     def check(self) -> None:
         Trial(self.version, (), error=self.error, stays_because=self.stays_because).check()
+
+
+class NoteMigration(Command, frozen=True, tag=143):
+    """Records that the `migrate` of a service has succeeded with the files of `version`."""
+
+    action = "note_migration"
+    level = 12
+
+    version: int
+    service: str
+
+    def check(self) -> None:
+        Trial(self.version, (self.service,)).check()

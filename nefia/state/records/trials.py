@@ -60,11 +60,13 @@ class Trial(Value, Record, frozen=True):
     """Why it has failed."""
     replaces: int = 0
     """If this version is a fallback, the version that has failed."""
+    unmigrated: tuple[str, ...] = ()
+    """The services whose `migrate` has yet to succeed with this version's files."""
 
     def check(self) -> None:
         between("version", self.version, 1, limits.MAX_COUNTED - 1)
         between("replaces", self.replaces, 0, self.version - 1)
-        for names in (self.services, self.prepared):
+        for names in (self.services, self.prepared, self.unmigrated):
             between("the number of services", len(names), 0, MAX_TRIED_SERVICES)
             for name in names:
                 validation.not_empty("service", name)

@@ -35,6 +35,23 @@ async def test_each_directory_needs_a_record_of_its_kind_and_all_one_holder(mach
     await machines.check("n1")
 
 
+async def test_a_migration_needs_the_holder_of_its_data(machines):
+    await machines.form("n1", "n2", "n3")
+    await machines.until(lambda: machines.starts)
+    await machines.up["n1"].node.replica.change(DataRecord("token", "n3").stored_for("/var/lib/a"))
+    add_service(machines, "data: [/var/lib/a], migrate: ['true']")
+    await machines.push("n1")
+    machines.crash("n3")
+    await machines.until(lambda: not machines.up["n1"].node.certificate_of("n3"))
+    (machines.directory("n1") / "job.sh").write_text("second")
+    await machines.check("n1")  # Another service has changed.
+
+    machines.edit("n1", "first")
+    add_service(machines, "data: [/var/lib/a], migrate: ['true', 'again']")
+    with pytest.raises(Conflict, match=r"migrate of shop .* n3 has /var/lib/a"):
+        await machines.check("n1")
+
+
 async def test_a_service_does_not_leave_the_directory_that_it_has_started_on(machines):
     await machines.form("n1", "n2")
     await machines.until(lambda: machines.starts)

@@ -1,10 +1,15 @@
 """The rule by which a version passes or fails its trial."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from nefia.api.remarks.units import UnitNotReloaded
 from nefia.api.services import BEFORE_START_RUNS, ServiceDetail, ServiceStatus
+from nefia.config.push.store import Version
+from nefia.node.leader_services import LeaderServices
 from nefia.provisioning.push.judge import STALLED_SECONDS, STEADY_SECONDS, Judge
+from nefia.provisioning.push.trials import TrialKeeper
 
 CRASH = "No module named 'stripe'"
 
@@ -101,3 +106,10 @@ def test_the_failures_of_an_earlier_tenure_do_not_count():
 @pytest.mark.parametrize("other", [crashed("other"), service("stopped", wanted=False)])
 def test_no_service_counts_that_is_unchanged_or_that_an_operator_has_stopped(other):
     assert judged(lambda now: [other]) == (0, "")
+
+
+def test_a_witness_that_leads_for_a_moment_passes_no_version():
+    receiver = Mock(is_installing=False, in_force=Version(), why_behind=lambda: "")
+    keeper = TrialKeeper(Mock(clock=Mock(now=lambda: 0.0)), receiver, Mock())
+    keeper.attach(Mock(services=LeaderServices()))
+    assert keeper._look(Judge(["web"]), version=2) is None

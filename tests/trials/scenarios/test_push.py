@@ -84,7 +84,7 @@ def test_a_push_repairs_a_broken_service(site: Site, hub: ManualHub, timeouts):
         text = re.sub(r".*name: bad.*\n", "", (machine.root / YAML).read_text())
         added = f"\\1- {{name: bad, kind: hook, {keys}}}\n" if keys else ""
         machine.write(YAML, re.sub(r"( *)- name: hub-address", added + r"\g<0>", text))
-        machine.type(PUSH, fails=fails)
+        machine.type(f"{PUSH} --no-revert", fails=fails)
 
     def all_have_given_up() -> bool:
         shown = site.powered[0].ok("cluster", "members", "-o", "wide")
