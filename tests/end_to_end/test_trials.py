@@ -14,6 +14,7 @@ from tests.waiting import at_leisure
 
 pytestmark = [pytest.mark.end_to_end, as_root, with_namespaces]
 
+LAST_RELEASE = "c0ae07d"
 PUSH = ("config", "push", "--yes")
 SERVER = """\
 import os, sys, threading
@@ -38,6 +39,12 @@ def write_code(machine, name, mistake=""):
     machine.write("shop/app.py", SERVER.format(name=name, mistake=mistake))
 
 
+def web_server(machine, port, **keys):
+    run = ["/usr/bin/python3", f"{machine.seen}/shop/app.py", str(port)]
+    web = {"name": "web", "kind": "command", "run": run, "files": [f"{machine.seen}/shop"]}
+    return web | {"check_http": f"http://127.0.0.1:{port}/", "accept_local_data": []} | keys
+
+
 def page(url):
     try:
         with urllib.request.urlopen(url, timeout=5) as answer:
@@ -57,10 +64,7 @@ def test_good_and_bad_deployments(workdir):
     url = f"http://127.0.0.1:{port}/"
     with machines(workdir, 3) as (_, (leader, standby, third)):
         write_code(leader, "first")
-        web = {"name": "web", "kind": "command", "files": [f"{leader.seen}/shop"]}
-        web["run"] = ["/usr/bin/python3", f"{leader.seen}/shop/app.py", str(port)]
-        web |= {"check_http": url, "start_timeout": "8s", "accept_local_data": []}
-        leader.found([web])
+        leader.found([web_server(leader, port, start_timeout="8s")])
         standby.join(leader)
         third.join(leader)
         write_code(standby, "good")
@@ -72,7 +76,6 @@ def test_good_and_bad_deployments(workdir):
             write_code(standby, "bad", mistake)
             for _ in ("the push", "its retry"):
                 pushed = standby.cli(*PUSH)
-                print(pushed.stderr)
                 assert pushed.returncode == EXIT_REVERTED, pushed.stderr
                 assert cause in pushed.stderr
                 assert page(url) == "good"
@@ -91,7 +94,6 @@ def test_good_and_bad_deployments(workdir):
         write_code(standby, "bad", EXITS)
         standby.write("shop/token", "new", mode=0o600)
         pushed = standby.cli(*PUSH)
-        print(pushed.stderr, standby.cli("status").stdout, standby.cli("config", "history").stdout)
         assert pushed.returncode == 1
         assert "shop/token" in pushed.stderr
         at_leisure(lambda: "version_failed" in json.dumps(third.call("status")), "it is a fault")
@@ -115,10 +117,9 @@ def test_the_old_migrator_never_meets_the_new_schema(workdir):
 
     with machines(workdir, 1) as (_, [node]):
         write_version(1)
-        web = {"name": "web", "kind": "command", "files": [f"{node.seen}/shop"]}
-        web["migrate"] = ["/bin/sh", f"{node.seen}/shop/migrate.sh"]
-        web["run"] = ["/usr/bin/python3", f"{node.seen}/shop/app.py", str(port)]
-        node.found([web | {"check_http": url, "accept_local_data": [str(schema.parent)]}])
+        migrate = ["/bin/sh", f"{node.seen}/shop/migrate.sh"]
+        database = [str(schema.parent)]
+        node.found([web_server(node, port, migrate=migrate, accept_local_data=database)])
         node.ok(*PUSH)
         before = schema.read_text()
 
@@ -128,3 +129,36 @@ def test_the_old_migrator_never_meets_the_new_schema(workdir):
         node.start()
         at_leisure(lambda: page(url) == "version 1", "the old code starts on the new schema")
         assert schema.read_text() == before + "2\n"
+
+
+def test_pushes_during_and_after_a_rolling_upgrade(workdir):
+    [port] = free_ports(1)
+    url = f"http://127.0.0.1:{port}/"
+    workdir.chmod(0o755)
+
+    def upgrade(machine):
+        assert machine.stop() == 0
+        machine.release = None
+        machine.start()
+        at_leisure(lambda: (machine.ask("status") or {}).get("leader_id"), "there is a leader")
+
+    with machines(workdir, 2) as (_, (leader, standby)):
+        leader.release = standby.release = LAST_RELEASE
+        write_code(leader, "good")
+        leader.found([web_server(leader, port, on_failure="retry")])
+        standby.join(leader)
+        leader.ok(*PUSH)
+        upgrade(standby)
+
+        write_code(standby, "late", CRASHES_LATE)
+        pushed = standby.cli(*PUSH)
+        assert pushed.returncode == 1
+        assert "version 2 has failed" in pushed.stderr
+        standby.ok("config", "rollback", "--yes")
+        assert page(url) == "good"
+
+        upgrade(leader)
+        at_leisure(lambda: results(standby) == ["", "", "good"], "the version in force is good")
+        write_code(standby, "bad", EXITS)
+        assert standby.cli(*PUSH).returncode == EXIT_REVERTED
+        assert page(url) == "good"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.mutants.mistakes import Mutant
 
 PUSHES = "tests/node/push/test_push.py"
+TRIALS = "tests/daemon/test_trials.py"
 
 
 def _mutant(name: str, file: str, old: str, new: str, test: str) -> Mutant:
@@ -26,6 +27,15 @@ PROVISIONING_MUTANTS = (
         "        await self._statements.submit(trial)\n"
         "        stored = await self._store(trial.statement, ",
         f"{PUSHES}::test_files_must_be_durable_on_a_majority_of_the_servers",
+    ),
+    Mutant(
+        28,
+        "provisioning: the failure of a service on trial moves the others",
+        "nefia/services/reports.py",
+        "if trial and each.name in trial.services:",
+        "if False:",
+        (f"{TRIALS}::test_a_bad_version_undoes_itself_and_harms_no_other_service",),
+        simulated=False,
     ),
     _mutant(
         "a step of a CA rotation waits for nobody",

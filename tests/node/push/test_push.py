@@ -270,3 +270,17 @@ async def test_a_node_that_has_lost_its_record_installs_the_version_again(three)
     three.edit("n3", "first")
     await three.restart("n3")
     await three.until(lambda: three.script("n3") == "second")
+
+
+async def test_an_earlier_signature_does_not_displace_a_version_with_its_number(three):
+    """An unused fallback has the number of the next push, and a hostile leader still has it."""
+    await three.push_script("n1", "second")
+    statements = three.daemons["n2"].receiver._statements
+    pushed = statements.accepted(KIND)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("time.time", lambda: pushed.signed_s - 60)
+        unused = operator_key.sign(
+            three.directory("n1"), three.up["n1"].node.cluster_id, KIND, 1, b""
+        )
+    await statements._reconcile({KIND: unused})
+    assert statements.accepted(KIND) == pushed
