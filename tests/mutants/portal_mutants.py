@@ -47,7 +47,7 @@ PORTAL_MUTANTS = (
         "nefia/state/records/passkeys.py",
         "Restore.LOCAL",
         "passkeys",
-        "Restore.PREFER_PRESENT",
+        "Restore.FILL",
     ),
     _without(
         "a leaver keeps passkeys",

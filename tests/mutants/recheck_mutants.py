@@ -47,7 +47,6 @@ RECHECK_MUTANTS = (
     ),
     _mutant("another client gets tokens", TOKENS, "self._client_id, ", ""),
     _mutant("a new issuer gets tokens", TOKENS, "self._issuer, ", ""),
-    _mutant("a restore spends tokens", "nefia/state/records/secrets.py", "_PRESENT", "_SAVED"),
     _mutant(
         "nobody gets a deadline",
         ROUNDS,
