@@ -2,17 +2,19 @@
 
     python -m benchmarks.compare [--only nefia,etcd-follower:64] [--commit COMMIT]...
     python -m benchmarks.compare --only queues [--queues nefia,huey] [--workers 1,4] [--task-ms 0]
+    python -m benchmarks.compare --only sustained [--cases plain,100] [--limit-mib 224] [--fills 10]
 
 nefia gets what its own clients send, with `forward` and a request id, and its nodes use mTLS.
 `nefia` is this checkout. `release` and each `--commit` are installed from git history.
 
 In each round, each system gets a new cluster, which is warmed up and then makes its runs, the one
 with the most writes in flight first. Every node of nefia takes a snapshot halfway through each run.
-Left alone it would take none, since the state only grows.
+Left alone it would take none, since a run is short.
 
 The second table divides rates of the same round, which cancels most of a machine's drift. `python`
 adds a table of what the store's calls cost with the real Python clients (`python_clients`),
 and `queues` a table of task queues (`queues`). `nox -s compare -- OPTIONS` installs their packages.
+`sustained` runs only if it is named, since each of its cases takes ten minutes or more.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ from typing import TypeAlias
 
 from attrs import frozen
 
-from benchmarks import python_clients, queues
+from benchmarks import python_clients, queues, sustained
 from benchmarks.measure import (
     CHANGES,
     Cluster,
@@ -59,6 +61,7 @@ IN_FLIGHT = (1, 64)
 DEFAULT = "nefia,nefia-follower,release,etcd,etcd-follower,hashicorp,python,queues"
 PYTHON = "python"
 QUEUES = "queues"
+SUSTAINED = "sustained"
 
 Results: TypeAlias = Mapping[int, Mapping[str, Sequence[Figures]]]
 """The figures of each round, by the number of writes in flight and the system's name."""
@@ -193,6 +196,16 @@ def add_queue_options(parser: argparse.ArgumentParser) -> None:
     add("--workers", type=numbers, default=[1, 4])
     add("--task-ms", type=numbers, default=[0, 10])
     add("--run-seconds", type=float, default=1.0, help="for which the workers are timed")
+    add = parser.add_argument_group(SUSTAINED).add_argument
+    add(
+        "--cases",
+        type=lambda text: text.split(","),
+        default=list(sustained.CASES),
+        help=f"some of {', '.join(sustained.CASES)}",
+    )
+    add("--limit-mib", type=positive, default=224, help="by default that of a machine with 1 GB")
+    add("--fills", type=float, default=10, help="how many times what the state could hold")
+    add("--sustained-workers", type=positive, default=1)
 
 
 def main() -> None:
@@ -207,8 +220,8 @@ def main() -> None:
         type=selection,
         default=DEFAULT,
         metavar="SYSTEM[:IN_FLIGHT],...",
-        help=f"some of {', '.join(SYSTEMS)}, {PYTHON}, {QUEUES}, or a commit of --commit; "
-        f"by default {DEFAULT}",
+        help=f"some of {', '.join(SYSTEMS)}, {PYTHON}, {QUEUES}, {SUSTAINED}, or a commit of "
+        f"--commit; by default {DEFAULT}",
     )
     parser.add_argument("--commit", action="append", default=[], help="measure this one too")
     parser.add_argument("--no-snapshot", action="store_true", help="ask nefia for no snapshots")
@@ -216,11 +229,15 @@ def main() -> None:
     add_queue_options(parser)
     options = parser.parse_args()
     systems = SYSTEMS | {commit: nefia_at(commit) for commit in options.commit}
-    require_known(parser, options.only, [*systems, PYTHON, QUEUES])
+    require_known(parser, options.only, [*systems, PYTHON, QUEUES, SUSTAINED])
+    require_known(parser, options.cases, sustained.CASES)
+    if options.fills < 2:
+        parser.error("--fills must be at least 2, since the first fill is not timed")
     require_known(parser, options.queues, queues.SYSTEMS)
     chosen: dict[str, set[int]] = dict(options.only)
     wants_python = bool(chosen.pop(PYTHON, None))
     wants_queues = bool(chosen.pop(QUEUES, None))
+    wants_sustained = bool(chosen.pop(SUSTAINED, None))
     for commit in options.commit:
         chosen.setdefault(commit, set(IN_FLIGHT))
     for name in list(chosen):
@@ -237,6 +254,9 @@ def main() -> None:
         print(python_clients.calls_table(python_clients.measure(options.directory, options.rounds)))
     if wants_queues:
         compare_queues(options)
+    if wants_sustained:
+        plan = sustained.Plan(options.limit_mib, options.fills, options.sustained_workers)
+        print(sustained.compare(options.cases, plan, options.directory))
 
 
 def compare_queues(options: argparse.Namespace) -> None:
