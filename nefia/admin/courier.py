@@ -255,6 +255,10 @@ class Courier:
             try:
                 self._report_one(held)
             except (*_TASK_IS_GONE, Overloaded) as refusal:
+                # A full state refuses the report within the answer. So here the leader is only
+                # busy, which must not cost the task its result.
+                if isinstance(refusal, Overloaded) and self._may_exchange([held]):
+                    raise
                 with self._lock:
                     self._tasks.reported(held, refusal, boot_time())
 
@@ -281,7 +285,13 @@ class Courier:
         (report,) = _reports([held])
         request_id = f"{self._slot}-{report.token}"
         if report.outcome == "done":
-            self._client._change(api.QueueAck(report.id, report.token, report.result), request_id)
+            ack = api.QueueAck(report.id, report.token, report.result)
+            try:
+                self._client._change(replace(ack, error=report.error), request_id)
+            except InvalidArgument:
+                if not report.error:
+                    raise
+                self._client._change(ack, request_id)  # A daemon of 0.10.0 lacks that parameter.
         elif report.outcome == "failed":
             failure = api.QueueFail(report.id, report.token, report.error, report.retry_after)
             self._client._change(failure, request_id)

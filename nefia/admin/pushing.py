@@ -11,6 +11,7 @@ has succeeded. The state then remembers as many batches as the largest call had,
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import islice
 from typing import Any, TypeAlias, TypeVar
 
 from msgspec.structs import replace
@@ -25,8 +26,11 @@ from nefia.api.values import (
     from_json,
 )
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, OutcomeUnknown, TooLarge
-from nefia.base.text import is_printable, nesting
+from nefia.base.text import format_size, is_printable, nesting
 
+MAX_TASKS = 1_000_000
+MAX_BYTES = 256 * 1024**2
+"""The limits of one call, which holds all its payloads before it pushes the first."""
 BATCH_TASKS = 1_000
 """The most that a daemon takes in one push."""
 BATCH_CHARACTERS = 75_000
@@ -49,10 +53,10 @@ def tasks_of(
     The daemon checks the limits too, but only after it has taken the earlier batches.
     """
     # Each payload is encoded as it comes, since a generator may change it for the next.
-    all_payloads = [_payload(*each) for each in _numbered("payloads", payloads)]
+    all_payloads = _payloads(payloads)
     if keys is None:
         return [replace(options, payload=payload) for payload in all_payloads]
-    all_keys = [_key(*each) for each in _numbered("keys", keys)]
+    all_keys = [_key(*each) for each in islice(_numbered("keys", keys), MAX_TASKS + 1)]
     if len(all_keys) != len(all_payloads):
         raise InvalidArgument(
             f"there are {len(all_payloads)} payloads, but {len(all_keys)} keys",
@@ -60,6 +64,20 @@ def tasks_of(
         )
     pairs = zip(all_payloads, all_keys, strict=True)
     return [replace(options, payload=payload, key=key) for payload, key in pairs]
+
+
+def _payloads(values: Iterable[Any]) -> list[Json]:
+    payloads = []
+    size_bytes = 0
+    for position, value in _numbered("payloads", values):
+        payloads.append(_payload(position, value))
+        size_bytes += len(payloads[-1].text)
+        if len(payloads) > MAX_TASKS or size_bytes > MAX_BYTES:
+            raise TooLarge(
+                f"one call takes at most {MAX_TASKS} payloads and {format_size(MAX_BYTES)}",
+                hint="push them in several calls, as with itertools.batched",
+            )
+    return payloads
 
 
 def _payload(position: int, value: object) -> Json:

@@ -1,7 +1,8 @@
 """What a worker reports about a task, and what it sends instead if the daemon refuses that.
 
 Finished work is acknowledged in any case. A result that is not JSON or is too large is sent as
-text. A result or an error that does not fit into the state is replaced by its short form.
+text, with an error that says so. An error that does not fit into the state is replaced by its short
+form, and below feature level 12 so is a result.
 """
 
 from __future__ import annotations
@@ -90,17 +91,18 @@ class Outcome:
 
     def as_text(self, refusal: NefiaError) -> Outcome:
         """Return what is sent if the daemon takes this result for invalid or too large."""
-        text = _text(self.report.id, json.loads(self.report.result.text), refusal)
-        return Outcome(replace(self.report, result=text), self.short)
+        result = json.loads(self.report.result.text)
+        return Outcome(_with_substitute(self.report, result, refusal), self.short)
 
 
 def _done(task: Task, result: object) -> Report:
     try:
         return Report(task.id, task.token, result=Json.of(result))
     except InvalidArgument as refusal:
-        return Report(task.id, task.token, result=_text(task.id, result, refusal))
+        return _with_substitute(Report(task.id, task.token), result, refusal)
 
 
-def _text(task_id: str, result: object, refusal: NefiaError) -> Json:
-    _log.warning("the result of task %s is stored as text: %s", task_id, refusal)
-    return Json.of(result_text(result))
+def _with_substitute(report: Report, result: object, refusal: NefiaError) -> Report:
+    _log.warning("the result of task %s is not stored, only its repr: %s", report.id, refusal)
+    error = shortened_error(f"Its result is not stored, only the repr of that: {refusal.message}")
+    return replace(report, result=Json.of(result_text(result)), error=error)

@@ -41,6 +41,7 @@ from nefia.base.errors import (
     InvalidArgument,
     NefiaError,
     NoDaemon,
+    NotFound,
     OutcomeUnknown,
     Overloaded,
 )
@@ -144,6 +145,8 @@ class Client:
     ) -> list[str]:
         """Add a task for each payload, in order, and return their ids. `keys` has one for each.
 
+        One call takes at most a million payloads, with 256 MiB in all.
+
         The tasks are committed in batches, so an error may come after some were pushed. Its
         `details["pushed"]` are their ids. Repeat the call with `details["request_id"]` to go on.
         A batch waits for room as `push` does, but for a minute longer.
@@ -245,8 +248,9 @@ class Client:
         """Return a task, given as such or by its id, once it is done, dead or cancelled.
 
         It waits through outages of any length. Raises NotFound, with `details["is_gone"]` if the
-        task's outcome is no longer kept. Raises OutcomeUnknown if the task has not finished within
-        `timeout` seconds. The task then stays in the queue.
+        task's outcome is no longer kept, or with `details["is_done"]` if its result could not be
+        stored. Raises OutcomeUnknown if the task has not finished within `timeout` seconds. The
+        task then stays in the queue.
         """
         if not isinstance(task, str):
             _require_task(task)
@@ -261,6 +265,12 @@ class Client:
             except (*TRANSIENT, Overloaded) as error:
                 why = f"it cannot be read now: {error.message}"
             else:
+                if found.state == "done" and found.error:
+                    raise NotFound(
+                        f"task {task_id} is done. {found.error}",
+                        hint="let the worker return JSON of at most 256 KiB",
+                        is_done=True,
+                    )
                 if found.finished_at is not None:
                     return found
                 why = f"it is {found.state}"

@@ -122,7 +122,7 @@ class Task:
     result: Any
     """The result that the worker gave to `queue_ack`."""
     error: str
-    """The reason why the last attempt failed. For a done task, why its `result` is missing."""
+    """The reason why the last attempt failed. For a done task, why `result` is not its result."""
     created_at: str
     updated_at: str
     finished_at: str | None
@@ -433,6 +433,9 @@ class QueueAck(Change[OneTask]):
     token: Token
     result: Json = NO_RESULT
     """The result of the task, at most 256 KiB."""
+    error: str = ""
+    """Why the real result is not stored, if `result` only describes it. It becomes the task's
+    `error`. Below feature level 12 it is ignored."""
 
 
 class QueueFail(Change[OneTask]):
@@ -458,7 +461,8 @@ class Report(Params):
     result: Json = NO_RESULT
     """For `done`, as in `queue_ack`."""
     error: str = ""
-    """For `failed`, as in `queue_fail`. For `returned` with `retry_after`, why the task waits."""
+    """For `failed`, as in `queue_fail`. For `returned` with `retry_after`, why the task waits.
+    For `done`, as in `queue_ack`."""
     retry_after: Duration | None = None
     """For `failed`, as in `queue_fail`. From feature level 12 on, it delays a `returned` task."""
 

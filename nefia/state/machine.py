@@ -323,6 +323,7 @@ class Machine:
             commands.AckTask: queue.ack,
             commands.AckAction: queue.ack_action,
             commands.AckWithLongResult: queue.ack,
+            commands.AckWithSubstitute: queue.ack,
             commands.FailTask: queue.fail,
             commands.FailWithLongError: queue.fail,
             commands.PostponeTask: queue.fail,

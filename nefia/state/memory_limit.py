@@ -92,7 +92,13 @@ _DELETE_KEYS = "put values less often, remove keys with nefia kv delete"
 _PUTS = frozenset({PutValue, commands.PutValueInSlot})
 _LONG_TEXTS = frozenset({commands.AckWithLongResult, commands.FailWithLongError})
 _REPORTS = frozenset(
-    {commands.AckTask, commands.AckWithLongResult, commands.FailTask, commands.PostponeTask}
+    {
+        commands.AckTask,
+        commands.AckWithLongResult,
+        commands.AckWithSubstitute,
+        commands.FailTask,
+        commands.PostponeTask,
+    }
 )
 """What a worker can always store, from feature level 12 on."""
 _ONGOING_WORK = frozenset(
@@ -107,6 +113,7 @@ _ONGOING_WORK = frozenset(
         commands.ExtendTask,
         commands.AckTask,
         commands.AckAction,
+        commands.AckWithSubstitute,
         commands.FailTask,
         commands.PostponeTask,
         commands.TouchSession,
@@ -492,7 +499,8 @@ class Budget:
         """Return the bytes that a change adds. With a request id, the outcome repeats its texts."""
         id_bytes, copies = (_ANSWER_BYTES, 2) if adds_id else (0, 1)
         if isinstance(command, commands.AckTask):
-            result_bytes = copies * footprint.weighted(len(command.result))
+            text_bytes = len(command.result) + footprint.of_text(command.error_text)
+            result_bytes = copies * footprint.weighted(text_bytes)
             return id_bytes + result_bytes - footprint.UNFINISHED_BYTES
         if isinstance(command, commands.FailTask):
             return id_bytes + copies * footprint.weighted(footprint.of_text(command.error))

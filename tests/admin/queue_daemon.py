@@ -26,7 +26,7 @@ class QueueDaemon(FakeDaemon):
 
     def __init__(self, state_dir: Path) -> None:
         actions = dict.fromkeys(("queue_exchange", "queue_extend", "queue_ack"), self._perform)
-        super().__init__(state_dir, is_exact=True, **actions)
+        super().__init__(state_dir, is_exact=True, queue_get=self._get, **actions)
         self.driver = at_level()
         self.lock = threading.Lock()
         node = SimpleNamespace(replica=SimpleNamespace(feature_level=NEWEST_LEVEL))
@@ -44,6 +44,11 @@ class QueueDaemon(FakeDaemon):
         if request.wait_ms and not outcome.tasks:
             time.sleep(0.01)
         return json.decode(json_bytes(action.view(Views(0), request, outcome)))
+
+    def _get(self, request):
+        with self.lock:
+            task = self.driver.machine.get_task(request.params.id)
+        return json.decode(json_bytes({"task": Views(0).task(task)}))
 
     def push(self, payloads, **fields) -> None:
         with self.lock:

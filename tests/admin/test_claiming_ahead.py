@@ -154,6 +154,21 @@ def test_a_result_that_is_too_large_spoils_no_other(daemon, work):
     ]
 
 
+def test_a_busy_leader_costs_no_result(daemon, work, monkeypatch):
+    def perform(request):
+        if getattr(request.params, "reports", ()) and refusals:
+            return refusals.pop()
+        return real(request)
+
+    refusals = [nefia.Overloaded("too many changes are waiting")] * 4
+    real = daemon._perform
+    monkeypatch.setitem(daemon.answers, "queue_exchange", perform)
+    monkeypatch.setattr(held_tasks, "SHORTEN_AFTER_SECONDS", 0)
+    daemon.push([0])
+    work(lambda _: reports.ShortenableResult("whole", "short"), last=0)
+    assert daemon.tasks()[0].result == b'"whole"'
+
+
 def test_a_result_without_room_is_cut_before_the_next_claim(daemon, work, monkeypatch):
     def do(payload):
         seen.append(daemon.states().count(DONE))

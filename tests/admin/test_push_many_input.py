@@ -1,5 +1,7 @@
 """`push_many` takes each payload as it comes, and checks all before it pushes the first."""
 
+from itertools import count
+
 import pytest
 
 import nefia
@@ -62,3 +64,19 @@ def test_tasks_at_the_limits_are_pushed(queue):
     payloads = ["é" * (MAX_PAYLOAD_BYTES // 2 - 1), nested(197), [[]] * 300]
     client.push_many(payloads, keys=["k" * MAX_KEY_BYTES, "é", ""])
     assert len(payloads_in(machine)) == 3
+
+
+@pytest.mark.parametrize(("limit", "value"), [("MAX_TASKS", 50), ("MAX_BYTES", 1000)])
+def test_an_endless_generator_is_refused(queue, monkeypatch, limit, value):
+    client, machine = queue
+    monkeypatch.setattr(pushing, limit, value)
+    with pytest.raises(nefia.TooLarge, match="at most"):
+        client.push_many(count())
+    assert payloads_in(machine) == []
+
+
+def test_endless_keys_are_refused(queue, monkeypatch):
+    client, _ = queue
+    monkeypatch.setattr(pushing, "MAX_TASKS", 50)
+    with pytest.raises(nefia.InvalidArgument, match="2 payloads"):
+        client.push_many([1, 2], keys=map(str, count()))

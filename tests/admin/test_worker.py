@@ -3,17 +3,20 @@
 import functools
 import json
 import math
+import os
 import signal
 import subprocess
 import sys
 import threading
 from concurrent.futures import Future
+from datetime import date
 
 import pytest
 
 import nefia
 from nefia.admin import courier, reports, task_text
 from nefia.state import limits
+from tests.admin.queue_daemon import QueueDaemon
 from tests.cli.fake_daemon import TASK, FakeDaemon
 from tests.manual.pages import program
 from tests.processes import lives
@@ -100,6 +103,43 @@ def test_the_guides_async_program(client, tmp_path):
         finally:
             process.kill()
     assert json.loads(acks[0].result.text) == {"squared": 49}
+
+
+def test_the_guides_worker_may_use_a_process_pool(client, tmp_path):
+    """The pool's processes import the program again, and must not become workers."""
+    in_a_pool = """\
+    from concurrent.futures import ProcessPoolExecutor
+    from multiprocessing import get_context
+    with ProcessPoolExecutor(1, get_context("spawn")) as pool:
+        payload = pool.submit(dict, task.payload).result()
+"""
+    text = program("docs/guides/queue.md", "worker.py")
+    assert "    payload = task.payload\n" in text
+    (tmp_path / "worker.py").write_text(text.replace("    payload = task.payload\n", in_a_pool))
+    argv = [sys.executable, tmp_path / "worker.py", client.socket, "default"]
+    with QueueDaemon(tmp_path) as daemon, subprocess.Popen(argv, start_new_session=True) as process:
+        try:
+            daemon.push([{"number": 7}])
+            until(lambda: daemon.states() == [("done", 1)], "the task is done")
+        finally:
+            os.killpg(process.pid, signal.SIGKILL)
+    assert json.loads(daemon.tasks()[0].result) == {"squared": 49}
+
+
+@pytest.mark.parametrize("result", [date(2026, 3, 1), "r" * 300_000], ids=type)
+def test_a_wait_for_a_result_that_was_not_stored_raises(client, tmp_path, result):
+    def do(task, lease):
+        worker.stop()
+        return result
+
+    worker = nefia.Worker(client, "default", do)
+    with QueueDaemon(tmp_path) as daemon:
+        daemon.push([1])
+        worker.run()
+        with pytest.raises(nefia.NotFound, match="not stored") as raised:
+            client.wait("1")
+        assert client.task("1").state == "done"
+    assert raised.value.details == {"is_done": True}
 
 
 def work_once(client, tmp_path, do, answers=(), **options):
@@ -203,11 +243,20 @@ class TestNothingIsLostSilently:
         daemon = work_once(client, tmp_path, do, {"queue_fail": fail}, lease=0.5)
         assert sent(daemon, "queue_fail")[-1].error == reports.ERROR_DROPPED
 
-    def test_a_result_that_is_not_json_is_stored_whole(self, client, tmp_path, caplog):
+    def test_a_result_that_is_not_json_is_sent_as_text(self, client, tmp_path, caplog):
         result = {"rows": list(range(100)), "a": 1, "b": 2, "c": 3, "d": [[[[[[[{4}]]]]]]]}
         [ack] = sent(work_once(client, tmp_path, lambda *_: result), "queue_ack")
         assert json.loads(ack.result.text) == repr(result)
-        assert "stored as text" in caplog.text
+        assert "not JSON" in ack.error
+        assert "not stored" in caplog.text
+
+    def test_a_daemon_of_the_last_release_gets_that_text_alone(self, client, tmp_path):
+        def ack(request):
+            return nefia.InvalidArgument("unknown parameter") if request.params.error else ANSWER
+
+        daemon = work_once(client, tmp_path, lambda *_: {4}, {"queue_ack": ack})
+        last = sent(daemon, "queue_ack")[-1]
+        assert (last.result.text, last.error) == (b'"{4}"', "")
 
     @pytest.mark.parametrize("result", ["\0" * 300_000, "\ud800" * 300_000, 10**5000], ids=type)
     def test_the_text_of_any_result_fits(self, result):

@@ -42,8 +42,10 @@ def ran(exit_code, output, omitted_bytes=0):
         (ended(result=ran(3, "")), 1, "", "exit code 3"),
         (ended("dead", error="exit code 2\nno such file\n"), 1, "", "dead: exit code 2\nno such"),
         (ended(result=DROPPED), 1, "", "unknown outcome: the result was dropped"),
+        (ended(result="{4}", error="Its result is not stored."), 1, "", "is not stored"),
         (ended("cancelled"), 1, "", "is cancelled."),
         (nefia.NotFound("There is no task 12."), 1, "", "The change was made."),
+        (nefia.NotFound("Task 12 has gone."), 1, "", "outcome is no longer kept: 12"),
     ],
 )
 def test_it_ends_with_the_outcome(tmp_path, answer, code, output, said):

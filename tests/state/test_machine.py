@@ -323,6 +323,7 @@ STRANGE: list[Command] = [
     commands.DeleteValue(NO_TEXT, HUGE, HUGE),
     commands.PutValueInSlot(NO_TEXT, NO_TEXT, slot=NO_TEXT, counter=HUGE),
     commands.DeleteValueInSlot(NO_TEXT, slot=NO_TEXT, counter=-HUGE),
+    commands.AckWithSubstitute(NO_TEXT, HUGE, b"", NO_TEXT),
     commands.PushInSlot((NewTask(b"1", key=NO_TEXT),), NO_TEXT, HUGE),
     commands.ClaimInSlot("", NO_TEXT, NO_TEXT, 0, -1, slot=NO_TEXT, counter=HUGE),
     commands.ClaimInOrder("", NO_TEXT, NO_TEXT, 0, -1, slot=NO_TEXT, counter=HUGE),

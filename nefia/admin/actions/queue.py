@@ -33,6 +33,7 @@ from nefia.state import footprint
 from nefia.state.commands import (
     AckTask,
     AckWithLongResult,
+    AckWithSubstitute,
     CancelTask,
     ClaimInOrder,
     ClaimInSlot,
@@ -122,7 +123,9 @@ def _exchanged(views: Views, _: object, outcome: ExchangeOutcome) -> api.Exchang
     return api.Exchanged(views.tasks(outcome.tasks), refused)
 
 
-def _ack(ack: api.QueueAck | api.Report) -> AckTask:
+def _ack(ack: api.QueueAck | api.Report, level: int) -> AckTask:
+    if ack.error and level >= AckWithSubstitute.level:
+        return AckWithSubstitute(ack.id, ack.token, ack.result.text, ack.error)
     kind = AckWithLongResult if len(ack.result.text) > SHORT_TEXT_BYTES else AckTask
     return kind(ack.id, ack.token, ack.result.text)
 
@@ -133,13 +136,13 @@ def _fail(fail: api.QueueFail | api.Report) -> FailTask:
     return kind(fail.id, fail.token, fail.error, pause_ms)
 
 
-def _report(report: api.Report, can_postpone: bool) -> Report:
+def _report(report: api.Report, level: int) -> Report:
     match report.outcome:
         case "done":
-            return _ack(report)
+            return _ack(report, level)
         case "failed":
             return _fail(report)
-        case "returned" if report.retry_after and can_postpone:
+        case "returned" if report.retry_after and level >= PostponeTask.level:
             return PostponeTask(report.id, report.token, report.error, report.retry_after.ms)
         case "returned":
             return ReturnTask(report.id, report.token)
@@ -206,10 +209,10 @@ class QueueActions:
 
     def _exchange_command(self, request: AdminRequest, wait: bool = False) -> Exchange:
         params: api.QueueExchange = request.params
-        keeps_order = self._keeps_order
+        level = self._node.replica.feature_level
         claim = None
         if params.limit:
-            kind = ClaimInOrder if params.in_order and keeps_order else ClaimInSlot
+            kind = ClaimInOrder if params.in_order and self._keeps_order else ClaimInSlot
             claim = kind(
                 **self._wanted(params),
                 limit=params.limit,
@@ -220,7 +223,7 @@ class QueueActions:
                 slot=params.slot,
                 counter=params.slot_counter,
             )
-        reports = tuple([_report(each, can_postpone=keeps_order) for each in params.reports])
+        reports = tuple([_report(each, level) for each in params.reports])
         return Exchange(params.queue, reports, claim)
 
     @property
@@ -327,7 +330,7 @@ class QueueActions:
 
     @proposes(api.QueueAck, _changed_task)
     def ack(self, request: api.QueueAck) -> Command:
-        return _ack(request)
+        return _ack(request, self._node.replica.feature_level)
 
     @proposes(api.QueueFail, _changed_task)
     def fail(self, request: api.QueueFail) -> Command:

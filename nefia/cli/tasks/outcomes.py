@@ -48,13 +48,17 @@ def show_outcomes(setup: Setup, ids: Sequence[str], began: float) -> int:
 
 
 def _has_succeeded(task: Task) -> bool:
-    return task.state == "done" and not has_failed(task)
+    """A script that waits for a result must not go on without it."""
+    return task.state == "done" and not has_failed(task) and not task.error
 
 
 def _show(task: Task, prefix: str) -> None:
     if task.state != "done":
         cause = f": {task.error.rstrip()}" if task.error else "."
         note(f"{_name(task)} is {task.state}{cause}")
+        return
+    if task.error:
+        note(f"{_name(task)} is done. {task.error}")
         return
     if is_data():
         return

@@ -300,6 +300,11 @@ class AckTask(Command, frozen=True, tag=8):
         between("token", self.token, 1, limits.MAX_COUNTED)
         json_text("result", self.result, limits.MAX_RESULT_BYTES)
 
+    @property
+    def error_text(self) -> str:
+        """The `error` of the done task."""
+        return ""
+
 
 class AckAction(AckTask, frozen=True, tag=182):
     """Acknowledges an action of the Reactor, and replaces its payload with `null`.
@@ -315,6 +320,23 @@ class AckWithLongResult(AckTask, frozen=True, tag=241):
     """An ack that is refused if its result would take the room that other tasks need to finish."""
 
     level = 7
+
+
+class AckWithSubstitute(AckTask, frozen=True, tag=108):
+    """An ack whose `result` is only text about the real one, which could not be stored."""
+
+    level = 12
+
+    error: str
+    """Why not."""
+
+    def check(self) -> None:
+        super().check()
+        text_bytes("error", self.error, limits.MAX_ERROR_BYTES)
+
+    @property
+    def error_text(self) -> str:
+        return self.error
 
 
 class FailTask(Command, frozen=True, tag=9):
@@ -361,7 +383,13 @@ class ReturnTask(CommandPart, frozen=True, tag=55):
 
 
 Report: TypeAlias = (
-    AckTask | AckWithLongResult | FailTask | FailWithLongError | PostponeTask | ReturnTask
+    AckTask
+    | AckWithLongResult
+    | AckWithSubstitute
+    | FailTask
+    | FailWithLongError
+    | PostponeTask
+    | ReturnTask
 )
 
 
@@ -388,7 +416,7 @@ class Exchange(Command, frozen=True, tag=56):
             report.check()
             if isinstance(report, AckTask):
                 size_bytes += len(report.result)
-            elif isinstance(report, FailTask):
+            if isinstance(report, FailTask | AckWithSubstitute):
                 size_bytes += len(report.error.encode())
         at_most("reports", size_bytes, limits.MAX_PUSH_BYTES)
         if self.claim:
@@ -396,9 +424,8 @@ class Exchange(Command, frozen=True, tag=56):
 
     @property
     def needed_level(self) -> int:
-        if PostponeTask in map(type, self.reports):
-            return PostponeTask.level
-        return max(self.level, self.claim.level) if self.claim else self.level
+        parts = {type(each) for each in (self, self.claim, *self.reports)}
+        return max(getattr(kind, "level", 0) for kind in parts)
 
     @property
     def weight(self) -> int:

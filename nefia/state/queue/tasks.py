@@ -596,7 +596,7 @@ class Queue:
     def _done(self, task: Task, command: commands.AckTask, now: int) -> Outcome:
         if self.retention is None and self._has_grown_too_much and command.result != b"null":
             return _NO_ROOM_FOR_TEXT
-        outcome = self._finish(task, DONE, now, result=command.result, error="")
+        outcome = self._finish(task, DONE, now, result=command.result, error=command.error_text)
         if self.dead.outstanding and (task.queue, task.host) in self.dead.outstanding:
             self._make_good(outcome.tasks[0])
         return outcome
