@@ -227,6 +227,15 @@ def test_what_has_run_before_the_first_claim_in_order_counts(fleet):
     assert fleet.retry_all() == [v1]
 
 
+def test_a_later_task_that_another_claim_has_leased_keeps_the_host_busy(fleet):
+    v1 = fleet.push()
+    v2 = fleet.push(priority=1)
+    assert fleet.driver.claim().number == v2
+    assert fleet.claims() == []
+    fleet.ack(v2)
+    assert fleet.claims() == [v1]
+
+
 def test_other_claims_keep_no_order(fleet):
     v1 = fleet.dead()
     fleet.run(fleet.push())

@@ -27,9 +27,7 @@ from nefia.cli.sessions.remote_line import escaped, for_any_shell, require_plain
 from nefia.cli.sessions.ssh import ReportFilter, new_marker
 
 _OPTIONS = ("-T", "-o", "RemoteCommand=none", "-o", "ControlMaster=no")
-"""ssh must not open a shared connection. That connection would be killed with this attempt's
-processes, while other attempts still use it.
-"""
+"""ssh must not open a shared connection, which would be killed with this attempt's processes."""
 _BUSY = "busy with "
 _TAKE_MARK = """\
 _marks=/tmp/nefia-$(id -u)

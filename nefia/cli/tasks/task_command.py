@@ -15,9 +15,9 @@ import os
 import sys
 import threading
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from concurrent.futures import Future, wait
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 from weakref import WeakValueDictionary
@@ -38,6 +38,8 @@ from nefia.cli.output import is_data, json_line, write_data
 from nefia.cli.sessions.ssh import EXIT_SSH_FAILED
 from nefia.cli.tasks.remote import RemoteCommand
 from nefia.cli.tasks.result import CommandResult
+from nefia.cli.tasks.ssh_command import NoConnection
+from nefia.cli.tasks.ssh_connections import Connection, Connections
 from nefia.guard.commands import environment_for
 from nefia.guard.processes import EXIT_NOT_RUN, MARK, OWN_VARIABLES
 from nefia.linux.syscalls import GroupDeathSignal
@@ -139,6 +141,8 @@ class TaskCommand:
     is_cancelled: Callable[[str], bool] | None = None
     """Tells by a task's id whether the host need not wait for its command any more. None if the
     commands of a host may overlap."""
+    connections: Connections | None = None
+    """Without them, each attempt over ssh runs `argv` as it is."""
     time_limit: float | None
     lease_seconds: float
     retry_on: frozenset[int] | None
@@ -173,7 +177,7 @@ class TaskCommand:
                 raise self._not_run(task, interruption.reason, interruption.retry_after)
             if self.is_ssh:
                 return self._attempt_on_host(task, lease)
-            return self._attempt(task, lease, remote=None)
+            return self._attempt(task, lease)
 
     def _attempt_on_host(self, task: Task, lease: Lease) -> object:
         """Run the task over ssh, or postpone it if its host still runs an earlier command."""
@@ -189,16 +193,52 @@ class TaskCommand:
             except InvalidArgument as error:
                 raise self._not_run(task, error.message, self.retry_after) from None
             try:
-                return self._attempt(task, lease, remote)
+                with self._connection(task, lease) as connection:
+                    return self._attempt(task, lease, remote, connection)
             except _HostIsBusy as busy:
                 may_pass = self.is_cancelled is not None and self.is_cancelled(busy.task_id)
                 if not may_pass or len(cancelled) >= MAX_CANCELLED:
                     raise self._postpone(task, busy.task_id) from None
                 cancelled.append(busy.task_id)
 
-    def _attempt(self, task: Task, lease: Lease, remote: RemoteCommand | None) -> object:
+    @contextmanager
+    def _connection(self, task: Task, lease: Lease) -> Iterator[Connection | None]:
+        """Hold a connection to the task's host. Raises AttemptFailed if there is none."""
+        if self.connections is None:
+            yield None
+            return
+        try:
+            connection = self.connections.take(task.host, _environment(task))
+        except NoConnection as failure:
+            raise self._not_connected(task, failure) from None
+        except OSError as error:
+            raise self._not_run(task, self._cannot_run(error), self.retry_after) from None
+        try:
+            self._await_login(task, lease, connection)
+            yield connection
+        finally:
+            self.connections.give_back(connection)
+
+    def _await_login(self, task: Task, lease: Lease, connection: Connection) -> None:
+        deadline = time.monotonic() + (self.time_limit or math.inf)
+        try:
+            while not connection.is_ready():
+                if interruption := self._interruption(lease, deadline):
+                    raise self._not_run(task, interruption.reason, interruption.retry_after)
+                time.sleep(LOOK_SECONDS)
+        except NoConnection as failure:
+            raise self._not_connected(task, failure) from None
+
+    def _attempt(
+        self,
+        task: Task,
+        lease: Lease,
+        remote: RemoteCommand | None = None,
+        connection: Connection | None = None,
+    ) -> object:
+        argv = connection.argv if connection else self.argv
         runner = CommandRunner(
-            (*self.argv, *remote.arguments) if remote else self.argv,
+            (*argv, *remote.arguments) if remote else argv,
             _environment(task),
             text=remote.input if remote else self._input(task),
             max_output_bytes=MAX_OUTPUT_BYTES,
@@ -211,7 +251,7 @@ class TaskCommand:
         try:
             result = self._result(runner, ended.result())
         except OSError as error:
-            reason = f"{self.argv[0]} cannot be run: {error.strerror or error}"
+            reason = self._cannot_run(error)
             if isinstance(error, ChildProcessError):  # The command has run, but its keeper is gone.
                 reason = f"{self.argv[0]} was stopped: {error}"
             result = self._result(runner, EXIT_NOT_RUN)
@@ -222,6 +262,8 @@ class TaskCommand:
             raise self._fail(task, reason, result, self.retry_after) from None
         if interruption is None and runner.was_signalled:
             interruption = _Interruption("stopped by a signal to all processes of the worker", 0, 0)
+        if connection is not None:
+            connection.is_clean = result.exit_code == 0 and interruption is None
         if remote is not None:
             return self._finish_remote(task, result, interruption, remote)
         if interruption is not None:
@@ -360,6 +402,14 @@ class TaskCommand:
         if self.is_ssh:
             reason += NOT_BEGUN
         return self._fail(task, reason, CommandResult(EXIT_NOT_RUN, "", 0), retry_after)
+
+    def _not_connected(self, task: Task, failure: NoConnection) -> AttemptFailed:
+        output, masked = self.secrets.mask(failure.output)
+        result = CommandResult(EXIT_SSH_FAILED, output, 0, masked=masked)
+        return self._fail(task, failure.reason + NOT_BEGUN, result, self.retry_after)
+
+    def _cannot_run(self, error: OSError) -> str:
+        return f"{self.argv[0]} cannot be run: {error.strerror or error}"
 
     def _postpone(self, task: Task, earlier: str) -> AttemptPostponed:
         reason = f"the command of task {earlier} still runs on the host; wait, or end it there"

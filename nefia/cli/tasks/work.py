@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import socket
+from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -85,6 +86,14 @@ def _is_cancelled(client: Client, task_id: str) -> bool:
     help="With --ssh: run a host's payloads at once, and in any order.",
 )
 @click.option(
+    "--keep-connections",
+    default="1m",
+    metavar="DURATION",
+    callback=duration,
+    help="With --ssh: how long a host's connection waits for its next payload. By default, 1m; 0 "
+    "logs in anew for each.",
+)
+@click.option(
     "--retry-on",
     metavar="CODE,...",
     callback=_exit_codes,
@@ -135,6 +144,8 @@ def work(setup: Setup, /, command: tuple[str, ...], **options: Any) -> None:
     from nefia.admin.typed_client import Client
     from nefia.admin.worker import Worker
     from nefia.cli.tasks.pool import Pool
+    from nefia.cli.tasks.ssh_command import SshCommand
+    from nefia.cli.tasks.ssh_connections import Connections
     from nefia.cli.tasks.task_command import Secrets, TaskCommand
 
     if not options["queue"]:  # The cause is often an unset shell variable.
@@ -152,11 +163,15 @@ def work(setup: Setup, /, command: tuple[str, ...], **options: Any) -> None:
         retry_on = frozenset()
     client = Client(setup.socket_path())
     in_order = options["is_ssh"] and not options["unordered"]
+    connections = None
+    if options["is_ssh"]:
+        connections = Connections(SshCommand(command), options["keep_connections"])
     task_command = TaskCommand(
         argv=command,
         secrets=secrets,
         is_ssh=options["is_ssh"],
         is_cancelled=partial(_is_cancelled, client) if in_order else None,
+        connections=connections,
         is_raw=options["raw"],
         time_limit=options["time_limit"] or None,
         lease_seconds=options["lease"],
@@ -180,4 +195,5 @@ def work(setup: Setup, /, command: tuple[str, ...], **options: Any) -> None:
         )
         for _ in range(options["concurrency"])
     ]
-    Pool(workers, task_command, options["stop_timeout"]).run(client.socket)
+    with connections or nullcontext():
+        Pool(workers, task_command, options["stop_timeout"]).run(client.socket)
