@@ -16,7 +16,7 @@ from tests.lab.site import Site
 UNITS = "etc/systemd/system"
 SLEEP = "#!/bin/sh\nexec sleep infinity\n"
 SLEEPER = "[Service]\nExecStart=sleep infinity\n"
-TOKEN = "a-token-of-more-than-thirty-two-characters"
+TOKEN = "0123456789abcdef" * 3
 TOKENS = "/etc/nefia/tokens"
 PORTAL = {
     "name": "portal",
