@@ -89,7 +89,7 @@ def openid_portal(**keys):
 SHOP = command("shop", "docker", "run", "--rm", "shop") | NO_DATA
 MAILER = hook("mailer", "/opt/start-mailer")
 ADDRESS = hook("address", "ip", "address", "replace", "10.9.9.9/32", "dev", "lo")
-BLOG = command("blog", "sleep", "infinity", user="blog")
+BLOG = command("blog", "sleep", "365d", user="blog")
 
 REFUSED = {
     "containers": Refused(
