@@ -5,10 +5,12 @@ import signal
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import pytest
 
+from nefia.base.errors import Overloaded
 from tests.lab import trusted
 from tests.lab.cluster import all_tasks, new_cluster
 from tests.lab.daemon import PATIENT
@@ -183,8 +185,23 @@ def test_as_a_service_it_leaves_all_of_stop_timeout_to_its_commands(tmp_path):
     assert errors == {"stopped, since the worker was stopped"}
 
 
+def raise_limit(daemon):
+    """Wait until claims are held back, and do what their refusal says."""
+
+    def is_held_back():
+        size = daemon.status()["state_size"]
+        return size["used_bytes"] > 1.25 * size["limit_bytes"]
+
+    until(is_held_back, "the reserve is used up", seconds=240, pause=0.2)
+    with pytest.raises(Overloaded, match="raise state_limit"):
+        daemon.call("queue_claim", worker="w", queue="q")
+    daemon.configure(state_limit="32MiB")
+    os.kill(daemon.pid, signal.SIGHUP)
+
+
 @pytest.mark.parametrize("retry_on", ["255", "3"])
-def test_a_full_state_costs_output_but_no_exit_code(tmp_path, retry_on):
+def test_a_full_state_costs_no_exit_code_and_no_result(tmp_path, retry_on):
+    """A long error loses its output. A result does not, so the claims wait for a higher limit."""
     hosts = [f"web-{number}" for number in range(350)]
     loud = "head -c 15360 /dev/zero | tr '\\0' x; exit 3"
     with new_cluster(tmp_path, 1, raft=PATIENT) as cluster:
@@ -195,7 +212,10 @@ def test_a_full_state_costs_output_but_no_exit_code(tmp_path, retry_on):
         argv = daemon.argv("queue", *work, "--", "sh", "-c", loud)
         with subprocess.Popen(argv, stdout=subprocess.DEVNULL) as worker:
             try:
-                waited = subprocess.run(daemon.argv("queue", *push), capture_output=True, text=True)
+                with ThreadPoolExecutor(1) as operator:
+                    raised = operator.submit(raise_limit, daemon) if retry_on == "255" else None
+                    argv = daemon.argv("queue", *push)
+                    waited = subprocess.run(argv, capture_output=True, text=True)
             finally:
                 worker.kill()
         tasks = all_tasks(daemon)
@@ -205,4 +225,5 @@ def test_a_full_state_costs_output_but_no_exit_code(tmp_path, retry_on):
         assert {task["error"].splitlines()[0] for task in tasks} == {"exit code 3"}
     else:
         results = {(task["result"]["exit_code"], task["result"]["omitted_bytes"]) for task in tasks}
-        assert results == {(3, 0), (3, 15360)}
+        assert results == {(3, 0)}
+        raised.result()

@@ -45,5 +45,5 @@ def test_the_limit_is_derived_from_an_rlimit_and_lowered_by_a_reload(tmp_path):
         assert "the state is at 148% of its state_limit" in checked.stderr
         with urlopen(f"http://127.0.0.1:{port}/metrics") as answer:
             metrics = answer.read().decode()
-        assert "\nnefia_state_used_ratio 1.479" in metrics
+        assert "\nnefia_state_used_ratio 1.48" in metrics
         assert "\nnefia_state_limit_bytes 1.048576e+06" in metrics

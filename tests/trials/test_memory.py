@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from nefia.admin.client import connect
-from nefia.base.errors import NefiaError
+from nefia.base.errors import NefiaError, Overloaded
 from tests.lab import faults
 from tests.lab.cluster import all_tasks, new_cluster
 from tests.lab.crashes import killed
@@ -86,11 +86,12 @@ def request_id(_=None):
 
 
 def worked(daemon, action, **fields):
-    """Claim tasks, and yield this answer for each."""
+    """Claim tasks until a claim has to wait, and yield this answer for each."""
     claim = {"worker": "w", "limit": IN_FLIGHT, "lease": "1h"}
-    while tasks := daemon.call("queue_claim", **claim)["tasks"]:
-        for task in tasks:
-            yield {"action": action, "id": task["id"], "token": task["token"], **fields}
+    with suppress(Overloaded):
+        while tasks := daemon.call("queue_claim", **claim)["tasks"]:
+            for task in tasks:
+                yield {"action": action, "id": task["id"], "token": task["token"], **fields}
 
 
 def remove_all(daemon):
