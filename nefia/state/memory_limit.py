@@ -208,6 +208,11 @@ class Budget:
     @property
     def used_bytes(self) -> int:
         self._queue.flush()
+        return self._flushed_bytes
+
+    @property
+    def _flushed_bytes(self) -> int:
+        """`used_bytes` between two entries. It changes nothing, so a failed state can be asked."""
         return (
             self._queue.footprint_bytes
             + self._sessions.footprint_bytes
@@ -271,10 +276,10 @@ class Budget:
 
     @property
     def next_eviction_ms(self) -> int | None:
-        return share.next_eviction_ms(self._queue, self.used_bytes)
+        return share.next_eviction_ms(self._queue, self._flushed_bytes)
 
     def has_backlog(self, now: int) -> bool:
-        return share.has_backlog(self._queue, self.used_bytes, now)
+        return share.has_backlog(self._queue, self._flushed_bytes, now)
 
     # Admission.
 
