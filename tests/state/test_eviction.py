@@ -153,6 +153,14 @@ def test_a_task_that_has_not_succeeded_stays(result):
     assert is_there(driver, task)
 
 
+@pytest.mark.parametrize("key", ["retry-of-7", "backup@2026-03-28/retry-of-7"])
+def test_the_copy_of_a_failed_task_stays_with_it(key):
+    driver = state()
+    task = run(driver, b"null", queue="busy", key=key)
+    flood(driver, rounds=10)
+    assert is_there(driver, task)
+
+
 @pytest.mark.parametrize(("result", "kept_ms"), [(TEN_KB, 60_000), (b"null", 10_000)])
 def test_an_outcome_stays_long_enough_to_be_read(result, kept_ms):
     driver = state()

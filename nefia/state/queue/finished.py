@@ -8,7 +8,8 @@ the queue that holds the most, so that a busy queue does not cost a quiet one it
 These tasks are never spare:
 
 * a task that is dead or cancelled, or whose result does not say that it has succeeded;
-* the last successful run of a schedule on a host, and a run that repeats a failed one;
+* the last successful run of a schedule on a host;
+* a copy from `queue retry --failed`, without which its original would count as failed again;
 * any task, while the operator has written a `task_retention` (`records.TaskRetention`).
 
 The tasks of nefia's own queues and of beacons' events are neither counted nor evicted here. They
@@ -52,7 +53,7 @@ def _is_counted(task: Task) -> bool:
 def _timer_of(task: Task) -> Timer | None:
     """Return when a finished task becomes spare, or None if its outcome keeps it."""
     result = task.result
-    if task.state is not DONE or RETRY_OF in task.key:
+    if task.state is not DONE or (task.key and RETRY_OF in f"/{task.key}"):
         return None
     if result == b"null":
         kept_ms = OUTCOME_MEMORY_MS
