@@ -56,6 +56,16 @@ def orphans_not_adopted() -> Iterator[None]:
         checked(_libc.prctl(_PR_SET_CHILD_SUBREAPER, before.value, 0, 0, 0))
 
 
+def inotify_init() -> int:
+    """Return the descriptor of a new inotify instance. Raises OSError."""
+    return checked(_libc.inotify_init1(os.O_CLOEXEC))
+
+
+def inotify_add_watch(instance: int, path: str, mask: int) -> int:
+    """Return the number of the instance's watch on what is at `path`. Raises OSError."""
+    return checked(_libc.inotify_add_watch(instance, os.fsencode(path), mask))
+
+
 def syncfs(descriptor: int) -> None:
     """Write the file system of this descriptor to disk. Raises OSError."""
     checked(_libc.syncfs(descriptor))

@@ -20,7 +20,7 @@ from msgspec import Struct
 from nefia.base.accounts import Account
 from nefia.base.errors import NefiaError
 
-VERSION = 13
+VERSION = 14
 """Raise this with every change to a message. `GuardHello` must stay as it is."""
 SOCKET_NAME = "guard.sock"
 LOCK_NAME = "guard.lock"

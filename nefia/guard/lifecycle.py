@@ -91,6 +91,8 @@ class Lifecycle:
     """The number of the step in progress."""
     main: int | None = None
     """The number of the main process."""
+    is_main_due: bool = True
+    """False until the `Finish` for which the plan's `main` waits."""
     deadline: float = math.inf
     """The time at which the current phase times out."""
     orphaned_at: float = -math.inf
@@ -121,6 +123,11 @@ class Lifecycle:
     def needs_lease(self) -> bool:
         """True while the service may still do things that need the lease."""
         return self.phase in (Phase.STARTING, Phase.RUNNING, Phase.STOPPING)
+
+    @property
+    def needs_main(self) -> bool:
+        """True if the plan's `main` is to be spawned once the present steps are done."""
+        return bool(self.plan.main) and self.is_main_due and self.main is None
 
     @property
     def awaits_census(self) -> bool:
@@ -212,6 +219,7 @@ class Lifecycles:
             self._out.answer(seq, refusal)
             return
         service = self._add(spec, Phase.STARTING)
+        service.is_main_due = not spec.plan.main_awaits_finish
         self._out.add(NoteStart(spec.name, spec.environment))
         self._begin(service, seq, (*spec.plan.leftovers, *spec.plan.start))
 
@@ -221,6 +229,7 @@ class Lifecycles:
         if service is None or service.phase is not Phase.RUNNING:
             self._out.answer(seq, f"{name} does not run")
         else:
+            service.is_main_due = True
             self._begin(service, seq, service.plan.finish)
 
     def _begin(self, service: Lifecycle, seq: int, steps: Iterable[Step]) -> None:
@@ -349,7 +358,7 @@ class Lifecycles:
             self._perform(service, service.steps.popleft())
             return
         match service.phase:
-            case Phase.STARTING if service.plan.main and service.main is None:
+            case Phase.STARTING if service.needs_main:
                 service.main = self._spawn(service, service.plan.main, is_main=True)
             case Phase.STARTING:
                 self._ready(service)
@@ -430,7 +439,8 @@ class Lifecycles:
     def _ready(self, service: Lifecycle) -> None:
         service.phase = Phase.RUNNING
         service.deadline = math.inf
-        self._out.log("service_ready", service=service.name)
+        if service.is_main_due:
+            self._out.log("service_ready", service=service.name)
         self._out.answer(service.start_seq)
         service.start_seq = None
 

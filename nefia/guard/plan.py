@@ -95,6 +95,8 @@ class Plan:
     """A long-running command that follows `start`. If it ends, the service has failed."""
     finish: tuple[Step, ...] = ()
     """Steps of the start that wait for the daemon's `Finish`."""
+    main_awaits_finish: bool = False
+    """`main` follows `finish`, and not `start`."""
     stop: tuple[Step, ...] = ()
     """Steps of a graceful stop. Then processes get `stop_signal`, and SIGKILL at the deadline."""
     stop_signal: str = "TERM"

@@ -8,7 +8,7 @@ of that budget, in case the lease returns (`guard.state_machine`).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from enum import Enum
 from typing import Protocol, TypeAlias, runtime_checkable
 
@@ -68,6 +68,10 @@ class Sockets:
 NO_SOCKETS = Sockets()
 
 
+async def _nothing_lost() -> str:
+    return ""
+
+
 @frozen
 class Tenure:
     """One period in which this node may run the services. It ends with the lease at the latest."""
@@ -81,6 +85,8 @@ class Tenure:
     memory: Mapping[str, str] = field(factory=dict)
     """The values that this service stored in earlier tenures."""
     sockets: Sockets = field(default=NO_SOCKETS, eq=False, repr=False)
+    why_data_lost: Callable[[], Awaitable[str]] = field(default=_nothing_lost, eq=False, repr=False)
+    """`DataSource.why_lost` for this service, whose start may ask it between two of its steps."""
 
     def environment(self, role: str, service: ServiceBase | None = None) -> dict[str, str]:
         """Return the variables that every command of a service gets."""
@@ -232,6 +238,15 @@ class DataSource:
     def obstacle(self, name: str) -> str:
         """Return the last result of `examine`, for as long as it holds."""
         return ""
+
+    async def why_lost(self, name: str) -> str:
+        """Return why a directory is no longer the one that `examine` has found, or ""."""
+        return ""
+
+    async def until_lost(self, name: str) -> str:
+        """Wait until `why_lost` has a reason, and return it."""
+        await trio.sleep_forever()
+        raise AssertionError
 
     async def until_moved(self, name: str) -> str:
         """Wait until the running service has lost its data to another node, and say so."""

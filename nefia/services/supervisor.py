@@ -31,6 +31,7 @@ have changed is replaced in the same way, unless it has `reload: true`, and relo
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Container, Sequence
+from functools import partial
 from typing import TypeVar
 
 import structlog
@@ -179,7 +180,7 @@ class Supervisor:
                 raise AssertionError
 
     async def _start(self, each: Supervised, tenure: Tenure) -> Event:
-        """Try once to start the service, and repeat its check until that passes."""
+        """Try once to start the service, unless its data is not here, or goes meanwhile."""
         each.stop_reason = ""
         each.is_stale = False
         if self._health.data.has_data(each.name):
@@ -187,15 +188,30 @@ class Supervisor:
                 each.error = obstacle
                 return Event.BLOCK
             await trio.lowlevel.checkpoint_if_cancelled()
-        tenure = evolve(tenure, memory=self._memories(each.name))
+        why_data_lost = partial(self._health.data.why_lost, each.name)
+        tenure = evolve(tenure, memory=self._memories(each.name), why_data_lost=why_data_lost)
         if end := await self._migrate(each, tenure):
             return end
         if obstacle := await self._health.versions.clearance(each.service.config):
             each.error = obstacle
             return Event.BLOCK
-        config = each.service.config
-        error = f"not ready within its start_timeout of {config.start_timeout:g} s"
         each.check_error = ""
+        error = await self._while_data_stays(each, partial(self._attempt, each, tenure))
+        if not error:
+            return Event.READY
+        if each.check_error:
+            error += f"; its check says: {each.check_error}"
+        return await self._end_failed_start(each, error)
+
+    async def _while_data_stays(self, each: Supervised, step: Callable[[], Awaitable[str]]) -> str:
+        """Return the error of a step of the start, or end that step if the service's data goes."""
+        if not self._health.data.has_data(each.name):
+            return await step()
+        return await _first(step, partial(self._health.data.until_lost, each.name))
+
+    async def _attempt(self, each: Supervised, tenure: Tenure) -> str:
+        """Start the service, and repeat its check until that passes. Return the error, or ""."""
+        config = each.service.config
 
         async def check_passes() -> None:
             while each.check_error:
@@ -215,12 +231,10 @@ class Supervisor:
                 # The checks do not inherit the time that `before_start` has left over.
                 with self._clock.deadline_scope(self._clock.now() + seconds):
                     await until_ready()
-                    return Event.READY
+                    return ""
             except ServiceFailed as failure:
-                error = failure.message
-        if each.check_error:
-            error += f"; its check says: {each.check_error}"
-        return await self._end_failed_start(each, error)
+                return failure.message
+        return f"not ready within its start_timeout of {config.start_timeout:g} s"
 
     async def _migrate(self, each: Supervised, tenure: Tenure) -> Event | None:
         """Run the service's migration if one is due. Return None if the start may go on."""
@@ -234,14 +248,18 @@ class Supervisor:
             return Event.BLOCK
         each.awaits_migration = True
         self._advance()
-        error = f"migrate has not ended within its migrate_timeout of {seconds:g} s"
-        with self._clock.deadline_scope(self._clock.now() + seconds + GUARD_SECONDS):
-            try:
-                await each.service.migrate(tenure)
-                error = ""
-            except ServiceFailed as failure:
-                error = failure.message
-        if error:
+        migrate = each.service.migrate
+
+        async def migration() -> str:
+            with self._clock.deadline_scope(self._clock.now() + seconds + GUARD_SECONDS):
+                try:
+                    await migrate(tenure)
+                except ServiceFailed as failure:
+                    return failure.message
+                return await tenure.why_data_lost()  # A run on the empty mount point is no success.
+            return f"migrate has not ended within its migrate_timeout of {seconds:g} s"
+
+        if error := await self._while_data_stays(each, migration):
             return await self._end_failed_start(each, error)
         if not await versions.note_migration(each.name, version):
             return Event.BLOCK  # The next version may have a migration of its own.

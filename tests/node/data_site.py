@@ -15,7 +15,7 @@ import trio
 from attrs import define, evolve, field
 
 from nefia.admin.actions.data import DataActions
-from nefia.base.errors import NefiaError
+from nefia.base.errors import NefiaError, Permission
 from nefia.config.data_places import (
     layout_of,
     local_data_of,
@@ -63,6 +63,8 @@ class Directories:
         self.local = defaultdict(Directory)
         self.share = share
         self.is_mounted = True
+        self.mounts = 1
+        self.hangs = False
 
     def at(self, path):
         return self.share if path == UPLOADS and self.is_mounted else self.local[path]
@@ -75,7 +77,12 @@ class Directories:
 
     async def has_mark(self, place, token):
         await trio.sleep(0.001)
+        if self.hangs:
+            raise Permission("its file system has not answered within 5 s")
         return (place.is_shared, token) in self.at(place.path).tokens
+
+    async def identity_of(self, place):
+        return self.at(place.path), self.mounts if place.is_shared else 0
 
     async def has_files(self, path):
         return bool(self.at(path).content)

@@ -13,6 +13,7 @@ from attrs import evolve
 
 from nefia.base.errors import InvalidConfiguration, NefiaError
 from nefia.config.data_places import Place
+from nefia.config.schema.services import CommandConfig
 from nefia.state.restore import encode_step, steps
 from tests.node.data_site import (
     DIGEST_SECONDS,
@@ -403,6 +404,65 @@ async def test_a_share_that_an_earlier_service_may_mount_counts_only_at_the_star
     await site.ask("n1", "transfer_leader", to="n2")
     await site.until(lambda: site.running().get("files") in ("n1", "n3"))
     await holds(site, dict.fromkeys(("plain", "files"), site.leader), seconds=20)
+
+
+@pytest.fixture
+async def behind_hook(nursery):
+    """The hook may mount the share, so no check of the node's eligibility looks at it."""
+    site = await formed(nursery, PLAIN, FILES)
+    await site.accept("n1", UPLOADS)
+    await holds(site, {"plain": "n1", "files": "n1"}, seconds=1)
+    return site
+
+
+def starts_of_files(site):
+    return [life.node for life in site.lives.lives if life.service == "files"]
+
+
+async def test_a_running_service_leaves_a_node_whose_share_has_gone(behind_hook):
+    behind_hook.machines["n1"].is_mounted = False
+    await behind_hook.until(lambda: behind_hook.running().get("files") != "n1", 1.1)
+    await behind_hook.until(lambda: behind_hook.running().get("files") in ("n2", "n3"))
+
+
+async def test_a_service_starts_afresh_after_its_share_was_mounted_again(behind_hook):
+    behind_hook.machines["n1"].mounts += 1
+    await trio.sleep(4)
+    assert starts_of_files(behind_hook) == ["n1", "n1"]
+    assert UPLOADS in behind_hook.up["n1"].node.services.view("files").error
+
+
+async def test_a_share_that_hangs_is_a_fault_and_ends_nothing(behind_hook):
+    behind_hook.machines["n1"].hangs = True
+    await holds(behind_hook, {"plain": "n1", "files": "n1"}, seconds=4)
+    assert "data_missing" in behind_hook.codes("n1")
+    behind_hook.machines["n1"].hangs = False
+    await trio.sleep(1.5)
+    assert behind_hook.codes("n1") == set()
+    assert starts_of_files(behind_hook) == ["n1"]
+
+
+async def test_a_start_fails_as_soon_as_its_share_has_gone(behind_hook):
+    behind_hook.guards["n1"].services[1].start_seconds = 5
+    behind_hook.up["n1"].node.services.restart("files")
+    await trio.sleep(1)
+    behind_hook.machines["n1"].is_mounted = False
+    await behind_hook.until(lambda: behind_hook.running().get("files") in ("n2", "n3"))
+    assert starts_of_files(behind_hook).count("n1") == 1
+
+
+@pytest.mark.parametrize("seconds", [0, 100])
+async def test_a_migration_whose_share_has_gone_is_no_success(behind_hook, seconds):
+    async def migrate(tenure):
+        behind_hook.machines["n1"].is_mounted = False
+        await trio.sleep(seconds)
+
+    stub = behind_hook.guards["n1"].services[1]
+    stub.config = CommandConfig(name="files", run=("a",), migrate=("b",), shared_data=(UPLOADS,))
+    stub.migrate = migrate
+    behind_hook.up["n1"].node.services.restart("files")
+    await behind_hook.until(lambda: behind_hook.running().get("files") in ("n2", "n3"), 20)
+    assert starts_of_files(behind_hook).count("n1") == 1
 
 
 # All of it at random.

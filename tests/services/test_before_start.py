@@ -2,6 +2,7 @@
 
 import pytest
 import trio
+from attrs import evolve
 
 from nefia.base.errors import ServiceFailed
 from nefia.base.procfs import still_runs
@@ -50,6 +51,20 @@ async def test_its_failure_fails_the_start(tmp_path, script, limit, said):
         await begin(guard)
         with pytest.raises(ServiceFailed, match=said):
             await guard.service(config).start(TENURE)
+    assert not (tmp_path / "steps").exists()
+
+
+async def test_run_does_not_follow_it_once_the_data_has_gone(tmp_path):
+    async def why_data_lost():
+        return "the share has gone" if (tmp_path / "migrated").exists() else ""
+
+    config = migrating(tmp_path, "touch migrated")
+    async with open_guard([config], tmp_path, CLOCK) as guard:
+        await begin(guard)
+        service = guard.service(config)
+        with pytest.raises(ServiceFailed, match="the share has gone"):
+            await service.start(evolve(TENURE, why_data_lost=why_data_lost))
+        await service.stop("a test")
     assert not (tmp_path / "steps").exists()
 
 

@@ -433,12 +433,34 @@ class TestAStart:
         assert await pinned.n1.keeper.examine("shop") == "the configuration has changed"
 
 
+async def test_a_new_token_that_comes_during_a_look_is_no_loss(pinned):
+    async def overtaken(place, token):
+        del pinned.n1.disk.has_mark
+        await pinned.n1.accept(ROWS, accepts_loss=True)
+        return False
+
+    assert await pinned.n1.keeper.examine("shop") == ""
+    pinned.n1.disk.has_mark = overtaken
+    assert await pinned.n1.keeper.why_lost("shop") == ""
+    assert await pinned.n1.keeper.why_lost("shop") == ""
+
+
+async def test_a_migration_is_followed_by_nothing_until_its_directory_answers(pinned):
+    assert await pinned.n1.keeper.examine("shop") == ""
+    pinned.n1.disk.hangs = True
+    with trio.move_on_after(100) as waiting:
+        await pinned.n1.keeper.why_lost("shop")
+    assert waiting.cancelled_caught
+
+
 async def test_a_service_is_ended_soon_after_its_data_was_given_up(pinned):
+    assert await pinned.n1.keeper.examine("shop") == ""
     with trio.move_on_after(100) as waiting:
         await pinned.n1.keeper.until_moved("shop")
     assert waiting.cancelled_caught
 
     await pinned.n2.accept(ROWS, accepts_loss=True)
+    assert await pinned.n1.keeper.why_lost("shop") == ""
     began = trio.current_time()
     assert await pinned.n1.keeper.until_moved("shop") == "its data is now on n2"
     assert trio.current_time() - began == pytest.approx(SWITCHOVER_SECONDS)

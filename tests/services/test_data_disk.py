@@ -30,6 +30,26 @@ async def test_it_tells_what_the_directory_has(tmp_path):
     assert await reader.digest(share.path) != empty
 
 
+async def test_a_directory_keeps_its_identity_until_it_is_replaced(tmp_path):
+    (path := tmp_path / "rows").mkdir()
+    place = Place(str(path), is_shared=False)
+    reader = disk.Disk(TrioNodeClock())
+    first = await reader.identity_of(place)
+    path.chmod(0o700)
+    assert await reader.identity_of(place) == first
+    path.rmdir()
+    path.mkdir()  # On ext4 it gets the same inode number.
+    assert await reader.identity_of(place) != first
+
+
+async def test_a_machine_without_free_watches_gives_no_error(tmp_path, monkeypatch):
+    def refuse(*_):
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    monkeypatch.setattr(linux, "inotify_add_watch", refuse)
+    assert directories.identity_of(Place(str(tmp_path), is_shared=False)) is None
+
+
 async def test_a_share_that_hangs_takes_one_thread(monkeypatch):
     def hang(path):
         looks.append(path)

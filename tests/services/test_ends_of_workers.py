@@ -216,7 +216,7 @@ async def test_a_unit_is_outdated_from_a_failed_reload_until_one_works(guard, mo
     def codes():
         return [each.code for each in service.status().remarks]
 
-    service = UnitService(UNIT, guard)
+    service = UnitService(evolve(UNIT, reload=True), guard)
     service._file_digests = AsyncMock(return_value={"/srv/app.conf": b"new"})
     service._intended = service._files = {"/srv/app.conf": b"old"}
     monkeypatch.setattr(systemd_units, "reload", AsyncMock(side_effect=[ServiceFailed(""), None]))

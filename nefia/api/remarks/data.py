@@ -61,7 +61,10 @@ class DataNotAccepted(DataFault, tag="data_not_accepted"):
 
 
 class DataMissing(DataFault, tag="data_missing"):
-    """A directory is not the one that was accepted, as when a share is not mounted."""
+    """A directory is not the one that was accepted, as when a share is not mounted.
+
+    If it only cannot be read, a service that runs already goes on.
+    """
 
     headline = "service {service} does not find its data on {node}"
     remedy = (

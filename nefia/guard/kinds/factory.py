@@ -104,6 +104,7 @@ def _command_plan(config: CommandConfig, start: Start) -> Plan:
     return Plan(
         start=(first,) if first.argv else (),
         main=config.run,
+        main_awaits_finish=bool(config.before_start),  # The daemon first looks at its data again.
         declared=config.declared,
         is_confined=start.is_confined,
         account=start.account,

@@ -132,6 +132,7 @@ class Health(HealthSource):
                 nursery.start_soon(end_with, partial(self._check_failure, config, tenure))
             if self.data.has_data(config.name):
                 nursery.start_soon(end_with, partial(self.data.until_moved, config.name))
+                nursery.start_soon(end_with, partial(self.data.until_lost, config.name))
             if watch := kind_of(config).watch:
                 nursery.start_soon(end_with, partial(watch, self.addresses))
             await trio.sleep_forever()

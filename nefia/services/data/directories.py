@@ -20,7 +20,7 @@ import re
 import stat
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import TypeVar
 
@@ -38,6 +38,8 @@ _TOKEN_MODIFIED_AT = calendar.timegm((2100, 1, 1, 0, 0, 0))
 _TOKEN_READ_AT = _TOKEN_MODIFIED_AT + 24 * 3600
 """Under `relatime`, a backup's read leaves this time alone only if it is the later one."""
 _BLOCK_BYTES = 1024 * 1024
+_IN_DELETE_SELF = 0x400
+"""inotify(7). A watch needs some event, and nobody reads them."""
 
 
 @frozen
@@ -150,6 +152,32 @@ def has_mark(place: Place, token: str) -> bool:
     except OSError as error:
         if error.errno in (errno.ENOENT, errno.ENOTDIR, errno.ENODATA, errno.ENOTSUP):
             return False
+        raise
+
+
+@cache
+def _inotify() -> int:
+    return linux.inotify_init()
+
+
+def identity_of(place: Place) -> int | None:
+    """Return a number that changes if the directory is replaced, or is mounted afresh.
+
+    The kernel gives the next mount the same device, inode and mount numbers. An open descriptor
+    would prevent that, but would make `umount` fail. An inotify watch holds the inode just as a
+    Landlock rule does, and its number is never used again.
+
+    Returns None if other programs have used up inotify, which must not keep a service down.
+    """
+
+    def watch(directory: int) -> int:
+        return linux.inotify_add_watch(_inotify(), f"/proc/self/fd/{directory}", _IN_DELETE_SELF)
+
+    try:
+        return _in_share(place.path, watch)
+    except OSError as error:
+        if error.errno in (errno.EMFILE, errno.ENOSPC):
+            return None
         raise
 
 

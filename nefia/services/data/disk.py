@@ -42,6 +42,9 @@ class Disk:
     async def has_mark(self, place: Place, token: str) -> bool:
         return await self._look(place.path, partial(directories.has_mark, place, token))
 
+    async def identity_of(self, place: Place) -> int | None:
+        return await self._look(place.path, partial(directories.identity_of, place))
+
     async def has_files(self, path: str) -> bool:
         return await self._look(path, partial(directories.has_files, path))
 

@@ -1,8 +1,9 @@
 """Keeps a service from starting where its data is not, and the lead on the node that has the data.
 
-The two are separate, since an ineligible leader starts its services too. Safety rests on `examine`
-alone, which precedes each start. The rest only steers the lead: the holder of `data` is preferred
-among equally healthy nodes (`placement.rule`), and a node that does not see a token is ineligible.
+The two are separate, since an ineligible leader starts its services too. Safety rests on `examine`,
+which precedes each start, and on the `watch` that follows it. The rest only steers the lead: the
+holder of `data` is preferred among equally healthy nodes (`placement.rule`), and a node that does
+not see a token is ineligible.
 """
 
 from __future__ import annotations
@@ -10,6 +11,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial
+
+import trio
 
 from nefia.api.remarks import Remark
 from nefia.api.remarks.causes import FailedCheck
@@ -31,6 +34,7 @@ from nefia.node.node import Node
 from nefia.node.placement.member_health import ROLE
 from nefia.services.checks.eligibility import Condition
 from nefia.services.data.disk import Disk
+from nefia.services.data.watch import DataWatch
 from nefia.services.interface import DataSource
 from nefia.state.cluster.data import (
     USES,
@@ -65,6 +69,8 @@ class DataKeeper(DataSource):
         """The directories in each service's `accept_local_data`, as of its last start."""
         self._refusals: dict[str, DataFault] = {}
         """Why the last start of a service was refused, for as long as that holds."""
+        self._watches: dict[str, DataWatch] = {}
+        """The directories of each service's last start. A reload leaves them to the running one."""
 
     def configure(self, services: Sequence[ServiceConfig]) -> None:
         self._services = {each.name: each for each in services if each.may_declare_data}
@@ -91,7 +97,7 @@ class DataKeeper(DataSource):
 
     async def examine(self, name: str) -> str:
         services = self._services
-        fault = await self._fault(name, afresh=True)
+        fault = await self._fault(name, afresh=True) or await self._begin_watch(name)
         if services is not self._services:
             return RELOADED
         if fault:
@@ -107,6 +113,18 @@ class DataKeeper(DataSource):
         except NefiaError as error:
             return f"its directories cannot be recorded: {error.message}"
         return await self.examine(name) if services is self._services else RELOADED
+
+    async def _begin_watch(self, name: str) -> DataFault | None:
+        watch = self._watches[name] = DataWatch(
+            name,
+            self._node.node_id,
+            self._places.get(name, ()),
+            clock=self._clock,
+            disk=self.disk,
+            record_of=self.record_of,
+        )
+        await watch.look()
+        return watch.unreadable
 
     def obstacle(self, name: str) -> str:
         if isinstance(self._refusals.get(name), DataLeft) and not self._left(name):
@@ -164,6 +182,14 @@ class DataKeeper(DataSource):
         health = self._node.member_health
         report = health.report_of(holder) if holder in health.connected() else None
         return report is not None and FailedCheck(CHECK, name) in report.failing
+
+    async def why_lost(self, name: str) -> str:
+        return await self._watches[name].why_lost() if name in self._watches else ""
+
+    async def until_lost(self, name: str) -> str:
+        if name not in self._watches:  # Its start had no data to look for.
+            await trio.sleep_forever()
+        return await self._watches[name].until_lost()
 
     async def until_moved(self, name: str) -> str:
         while not (holder := self._other_holder(name)):
@@ -257,10 +283,18 @@ class DataKeeper(DataSource):
         is_here = isinstance(fault, DataMissing) and fault.node == self._node.node_id
         return fault.fact() if fault and is_here else ""
 
+    def _unreadable(self) -> Iterator[DataMissing]:
+        """Yield a fault for each service that goes on although a directory does not answer."""
+        faults = {name: it.unreadable for name, it in self._watches.items() if it.unreadable}
+        for each in self._node.services.status() if faults else ():
+            if each.name in faults and each.state in ("starting", "running"):
+                yield faults[each.name]
+
     def remarks(self) -> Iterator[Remark]:
         stopped = self._node.member_health.placement.stopped
         if self._node.leads:
             yield from (fault for name, fault in self._refusals.items() if name not in stopped)
+            yield from self._unreadable()
         if len(self._node.configuration.voters) > 1:
             for name in self._services:
                 yield from (DataPinned(name, holder) for holder in sorted(self._holders(name)))

@@ -118,6 +118,7 @@ class ExternalService(Generic[C]):
             self._note_files(await self._file_digests())
             config = await self._with_env_file()
             error = await self._start(await self._start_message(tenure, config))
+            error = error or await self._go_on(tenure)
         except (GuardLost, GuardMessageMalformed, ServiceFailed) as failure:
             error = failure.message
         if error:
@@ -166,10 +167,17 @@ class ExternalService(Generic[C]):
 
         return await self._guard.ask(numbered)
 
+    async def _go_on(self, tenure: Tenure) -> str:
+        """Do what follows the guard's answer to `Start`. Return the error, or ""."""
+        return ""
+
+    async def _finish(self) -> str:
+        return await self._guard.ask(lambda seq: Finish(seq, self.config.name))
+
     async def finish(self) -> None:
         """Have the guard run the rest of the start. Raises ServiceFailed."""
         try:
-            error = await self._guard.ask(lambda seq: Finish(seq, self.config.name))
+            error = await self._finish()
         except GuardLost as failure:
             error = failure.message
         if error:
@@ -335,6 +343,12 @@ class CommandService(ProgramService[CommandConfig]):
             error = failure.message
         if error:
             raise ServiceFailed(f"{self.config.name} did not start: {error}")
+
+    async def _go_on(self, tenure: Tenure) -> str:
+        """A share may go during a migration, and `run` must not begin on the empty mount point."""
+        if not self.config.before_start:
+            return ""
+        return await tenure.why_data_lost() or await self._finish()
 
     def unready_part(self) -> str:
         return BEFORE_START_RUNS if self._is_preparing else ""

@@ -21,9 +21,11 @@ class WorkerCommand(CommandService):
 
     async def _start(self, start: Start) -> str:
         self._started_at = self._guard.now()
-        error = await super()._start(start)
-        if self.config.before_start:  # Its time is no part of the batch.
-            self._started_at = self._guard.now()
+        return await super()._start(start)
+
+    async def _finish(self) -> str:
+        error = await super()._finish()
+        self._started_at = self._guard.now()  # The time of `before_start` is no part of the batch.
         return error
 
     def has_failed(self, detail: str) -> None:
