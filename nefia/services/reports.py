@@ -61,13 +61,23 @@ class Reports:
 
     def failed(self, each: Supervised) -> None:
         self._history.failed(each)
-        trial = self._node.replica.applier.machine.trials.open
-        if trial and each.name in trial.services:
+        if self._is_version_to_blame(each):
             return  # Another node would run the same files. Going back is the remedy.
         on_failure = self._on_failure_of(each)
         if on_failure == YIELD or (on_failure == AUTO and each.failures >= AUTO_FAILURES):
             self._to_move[each.name] = each
             self._move_wanted.set()
+
+    def _is_version_to_blame(self, each: Supervised) -> bool:
+        """A failed version may have to stay, as after its migration has begun.
+
+        It stays to blame until the service has run. A move would then also end the later services
+        that still run here, since on the next node they would wait for this one.
+        """
+        trial = self._node.replica.applier.machine.trials.current
+        if trial is None or each.name not in trial.services:
+            return False
+        return trial.state == "on_trial" or (trial.state == "failed" and not each.has_run)
 
     def _on_failure_of(self, each: Supervised) -> str:
         if not each.is_vital and each.companion_of is None:

@@ -235,3 +235,12 @@ async def test_no_member_can_put_the_fallback_of_a_good_version_into_force():
         assert (await error_of(leader.ask("put_statement", statement=unused))).code == "conflict"
         pushed = await site.deploy(standby, "good 3", "-o", "json")
         assert json.loads(pushed.stdout)["version"] == 3
+
+
+async def test_a_failed_migration_that_stays_takes_no_later_service_down():
+    """On the next node, `web` would wait for it."""
+    async with deployments(dns=PREPARED) as site:
+        failed = await site.deploy(site.members[1], "exits 2", name="dns")
+        assert "before_start of dns" in failed.stderr
+        await trio.sleep(8)
+        assert site.serving() == {"web": "good 1"}
