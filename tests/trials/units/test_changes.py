@@ -40,6 +40,7 @@ def site(debian, image, timeouts) -> Iterator[Site]:
         first, second = site.machines
         first.write(YAML, own_config(first, timeouts))
         form_cluster(first, second)
+        site.healthy()
         for machine in site.machines:
             machine.write("etc/systemd/system/volume.service", ONESHOT)
         first.write(LISTENER, "listener 1883 127.0.0.1\n")
