@@ -1,26 +1,23 @@
 # One node of nefia. compose.yaml builds and runs it, and docs/start/containers.md has the steps.
 
-# Any image of Debian 12 or later will do.
-ARG BASE=docker.io/library/debian:13-slim
+# Any image of Debian 12 or later whose python3 is Python 3.15 will do.
+ARG BASE=docker.io/library/python:3.15-slim
 
 FROM $BASE AS system
 # iptables admits the tunnel where Docker or ufw drop forwarded packets, and nft reads the host's
 # other chains. wireguard-go is for a kernel without WireGuard. dnsmasq answers the devices' DNS.
 RUN apt-get update \
     && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends \
-        ca-certificates dnsmasq-base iproute2 iptables nftables python3 tini wireguard-go \
-        wireguard-tools \
+        ca-certificates dnsmasq-base iproute2 iptables nftables tini wireguard-go wireguard-tools \
     && apt-get clean \
     && rm -rf /var/lib/apt/lists/* \
     && useradd --system --user-group --home-dir /nonexistent --shell /usr/sbin/nologin nefia-portal
 
 FROM system AS build
-RUN apt-get update \
-    && apt-get install --yes --no-install-recommends python3-venv \
-    && python3 -m venv /usr/local/lib/nefia
+RUN python3 -m venv /usr/local/lib/nefia
 ENV PATH=/usr/local/lib/nefia/bin:$PATH PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1
 COPY packaging/requirements.txt /
-# The lock is complete. An older pip would take the newest version for an extra, and then refuse it.
+# The lock is complete.
 RUN pip install --quiet --no-deps --require-hashes --requirement /requirements.txt
 COPY . /checkout
 RUN pip install --quiet --no-deps /checkout && pip uninstall --quiet --yes pip

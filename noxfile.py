@@ -79,21 +79,23 @@ def lock(session: nox.Session) -> None:
     """Lock what is installed for users and for developers. `-- --upgrade` takes newer versions."""
     session.install("uv")
     compile_lock = ("uv", "pip", "compile", "--quiet", "pyproject.toml", *session.posargs)
-    common = ("--universal", "--python-version=3.11", "--all-extras", "--no-annotate")
+    common = ("--universal", "--python-version=3.15", "--all-extras", "--no-annotate")
     by = {"UV_CUSTOM_COMPILE_COMMAND": "nox -s lock"}
     session.run(*compile_lock, *common, "--generate-hashes", f"--output-file={USERS_LOCK}", env=by)
     # The tests run on the same versions that users get.
     groups = [f"--group={name}" for name in PYPROJECT["dependency-groups"]]
     shared = f"--constraints={USERS_LOCK}"
     session.run(*compile_lock, *common, *groups, shared, f"--output-file={LOCK}", env=by)
+    if "--upgrade" in session.posargs:
+        session.install("--constraint", LOCK, "py-rattler")
+        session.run("python", "-m", "tools.conda_python")
 
 
 @nox.session
 def deb(session: nox.Session) -> None:
-    """The Debian packages, in dist/: one for each release, or `nox -s deb -- trixie`. As root, with
-    mmdebstrap."""
-    session.install("--constraint", LOCK, "hatchling")
-    session.run("python", "-m", "tools.debian_package", *session.posargs)
+    """The Debian package, in dist/. As root, with mmdebstrap."""
+    session.install("--constraint", LOCK, *nox.project.dependency_groups(PYPROJECT, "package"))
+    session.run("python", "-m", "tools.debian_package")
 
 
 @nox.session

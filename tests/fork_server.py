@@ -52,7 +52,7 @@ class Process(subprocess.Popen):
     may_fork = True
 
     def _execute_child(self, *arguments):
-        # These are the private arguments of CPython 3.11 to 3.13.
+        # These are the private arguments of CPython.
         argv, _, preexec_fn, _, pass_fds, cwd, env, *_ = arguments
         pipes, start_new_session = arguments[10:16], arguments[21]
         request = _request_for(list(map(os.fspath, argv)), env or os.environ, cwd or os.getcwd())

@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-import re
 import tomllib
-from pathlib import Path
-
-from packaging.markers import Marker
 
 from tests import ROOT
 
@@ -34,20 +30,3 @@ INSTALLED = {
     },
 }
 """The installed files, each with its source in packaging/."""
-
-
-def lock_for(python: str, directory: Path) -> Path:
-    """Write the users' lock for one version of Python, and return its path.
-
-    pip judges a marker by its own Python, in spite of `--python-version`.
-    """
-    entries = re.findall(r"(?m)^(\w\S+)(?: ; (.*))? (\\\n(?: +--hash.*\n)+)", LOCK.read_text())
-    path = directory / "requirements.txt"
-    path.write_text(
-        "".join(
-            f"{requirement} {hashes}"
-            for requirement, marker, hashes in entries
-            if not marker or Marker(marker).evaluate({"python_full_version": python})
-        )
-    )
-    return path

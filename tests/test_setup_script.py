@@ -31,13 +31,14 @@ def said_by_setup(directory: Path, pythons: dict[str, str], **variables: str) ->
 @pytest.mark.parametrize(
     ("pythons", "said"),
     [
-        ({"python3": FIT, "python3.12": FIT}, "chosen: python3\n"),
+        ({"python3": FIT}, "chosen: python3\n"),
         ({"python3": FIT, "python3.15": FIT}, "chosen: python3.15\n"),
-        ({"python3": TOO_OLD, "python3.12": FIT}, "chosen: python3.12\n"),
-        ({"python3": TOO_OLD}, "dnf install python3.12"),
-        ({}, "needs Python 3.11 or newer"),
+        ({"python3": FIT, "python3.15": TOO_OLD}, "chosen: python3\n"),
+        ({"python3": TOO_OLD}, "PYTHON=/path/to/python3.15"),
+        ({}, "PYTHON=/path/to/python3.15"),
         ({"python3": WITHOUT_VENV}, "apt install python3-venv"),
-        ({"python3.12": FIT, "venv/bin/python": TOO_OLD}, "Remove that directory"),
+        ({"python3": FIT, "venv/bin/python": TOO_OLD}, "Remove that directory"),
+        ({"venv/bin/nefia": "", "venv/bin/python": TOO_OLD}, "Remove that directory"),
     ],
 )
 def test_it_finds_a_python_or_says_what_to_do(
@@ -48,4 +49,4 @@ def test_it_finds_a_python_or_says_what_to_do(
 
 def test_it_takes_no_other_python_than_the_named_one(tmp_path: Path) -> None:
     said = said_by_setup(tmp_path, {"python3": FIT, "python3.9": TOO_OLD}, PYTHON="python3.9")
-    assert "PYTHON=python3.9 is not Python 3.11 or newer" in said
+    assert "python3.9 is not" in said

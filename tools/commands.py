@@ -52,7 +52,7 @@ def _overview() -> Iterator[str]:
     yield "|---|---|"
     for heading, words in HEADINGS.items():
         names = [f"{SHORTCUTS[word]} {word}" if word in SHORTCUTS else word for word in words]
-        links = map(_link, words, (f"nefia {name}" for name in names))
+        links = map(_link, words, (f"nefia {name}" for name in names), strict=False)
         yield f"| {heading} | {', '.join(links)} |"
     yield ""
 

@@ -1,10 +1,8 @@
-"""The Debian packages: `nox -s deb`, or `python -m tools.debian_package [RELEASE ...]` as root.
+"""The Debian package: `nox -s deb`, or `python -m tools.debian_package` as root.
 
-Compiled wheels fit one version of Python, so each release of Debian gets a package of its own,
-built in a fresh system of it (mmdebstrap) by packaging/debian/rules.
+It carries its own Python, so one package fits every release of Debian from 12 on. It is built for
+this machine's architecture, in a fresh Debian 12 (mmdebstrap), by packaging/debian/rules.
 """
-
-from __future__ import annotations
 
 import shutil
 import subprocess
@@ -13,11 +11,13 @@ import tempfile
 from email.utils import formatdate
 from pathlib import Path
 
+from tools import conda_python
 from tools.debian_system import layer, system
 
 ROOT = Path(__file__).parent.parent
-RELEASES = {"bookworm": "deb12", "trixie": "deb13"}
-NEEDED = "ca-certificates,debhelper,dpkg-dev,make,python3-venv"
+OLDEST_DEBIAN = "bookworm"
+PREFIX = "/usr/lib/nefia"
+NEEDED = "ca-certificates,debhelper,dpkg-dev,make"
 NETWORK = ("/etc/resolv.conf", "/etc/hosts", "/etc/ssl/certs/ca-certificates.crt")
 """Files by which this machine reaches PyPI: a network may have a CA of its own."""
 BUILD = """
@@ -25,7 +25,7 @@ cd /root/nefia && env -u TMPDIR -u PIP_FIND_LINKS PATH=/usr/sbin:/usr/bin debian
 """
 """The variables that it unsets name directories of this machine."""
 CHANGELOG = """\
-nefia ({version}) {release}; urgency=medium
+nefia ({version}) stable; urgency=medium
 
   * See /usr/share/doc/nefia/CHANGELOG.md.
 
@@ -33,7 +33,7 @@ nefia ({version}) {release}; urgency=medium
 """
 
 
-def build(source: Path, release: str, out: Path) -> Path:
+def build(source: Path, out: Path) -> Path:
     """The package, in `out`, of the git checkout `source`, with its units and locked versions."""
     with tempfile.TemporaryDirectory(prefix="nefia-deb-") as name:
         place = Path(name) / "nefia"
@@ -43,11 +43,11 @@ def build(source: Path, release: str, out: Path) -> Path:
         wheel = (sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(place))
         subprocess.run(wheel, cwd=source, check=True, stdout=subprocess.DEVNULL)
         [built] = place.glob("*.whl")
-        version = f"{built.name.split('-')[1]}+{commits(source)}~{RELEASES[release]}"
+        version = f"{built.name.split('-')[1]}+{commits(source)}"
         date = formatdate(localtime=True)
-        text = CHANGELOG.format(version=version, release=release, date=date)
+        text = CHANGELOG.format(version=version, date=date)
         (debian / "changelog").write_text(text)
-        _build_in(release, place, out)
+        _build_in_debian(place, out)
     [package] = out.glob(f"nefia_{version}_*.deb")
     return package
 
@@ -58,16 +58,18 @@ def commits(source: Path) -> int:
     return int(subprocess.run(count, cwd=source, check=True, capture_output=True).stdout)
 
 
-def build_system(release: str) -> Path:
+def build_system() -> Path:
     """Return the root directory of a Debian that can build packages, which is made on first use."""
-    return system(release, f"--include={NEEDED}")
+    return system(OLDEST_DEBIAN, f"--include={NEEDED}")
 
 
-def _build_in(release: str, source: Path, out: Path) -> None:
+def _build_in_debian(source: Path, out: Path) -> None:
     """Raises CalledProcessError, with what failed on stderr."""
     out.mkdir(parents=True, exist_ok=True)
     root = source.with_name("system")
-    with layer(build_system(release), root):
+    with layer(build_system(), root):
+        python = conda_python.installation(PREFIX)
+        shutil.copytree(python, root / PREFIX.lstrip("/"), symlinks=True)
         shutil.copytree(source, root / "root/nefia")
         for path in filter(Path.exists, map(Path, NETWORK)):
             shutil.copy(path, root / path.relative_to("/"))
@@ -76,10 +78,5 @@ def _build_in(release: str, source: Path, out: Path) -> None:
         shutil.copy(package, out)
 
 
-def main() -> None:
-    for release in sys.argv[1:] or RELEASES:
-        print(build(ROOT, release, ROOT / "dist"))
-
-
 if __name__ == "__main__":
-    main()
+    print(build(ROOT, ROOT / "dist"))

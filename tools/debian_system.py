@@ -10,7 +10,7 @@ import hashlib
 import os
 import subprocess
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -20,23 +20,28 @@ COMMON_OPTIONS = ("--quiet", "--variant=minbase", "--dpkgopt=force-unsafe-io")
 
 def system(release: str, *options: str) -> Path:
     """The root directory of a minimal Debian, by these options of mmdebstrap."""
-    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "nefia"
-    image = cache / f"{release}-{hashlib.sha256(repr(options).encode()).hexdigest()[:8]}"
-    cache.mkdir(parents=True, exist_ok=True)
-    with image.with_suffix(".making").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)  # Another stage may be making the same system.
-        if not image.exists():
-            _make(image, release, options)
-    return image
 
-
-def _make(image: Path, release: str, options: tuple[str, ...]) -> None:
-    with tempfile.TemporaryDirectory(dir=image.parent) as name:
-        unfinished = Path(name) / "root"
+    def make(root: Path) -> None:
         # It mounts /dev and /proc there, which no clean-up of ours may ever see.
         argv = ("unshare", "--mount", "mmdebstrap", *COMMON_OPTIONS, *options)
-        subprocess.run([*argv, release, unfinished], check=True)
-        unfinished.rename(image)
+        subprocess.run([*argv, release, root], check=True)
+
+    return cached(f"{release}-{hashlib.sha256(repr(options).encode()).hexdigest()[:8]}", make)
+
+
+def cached(name: str, make: Callable[[Path], None]) -> Path:
+    """Return the cache's directory of this name. On first use, `make` creates it."""
+    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "nefia"
+    directory = cache / name
+    cache.mkdir(parents=True, exist_ok=True)
+    with directory.with_suffix(".making").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # Another stage may be making the same directory.
+        if not directory.exists():
+            with tempfile.TemporaryDirectory(dir=cache) as scratch:
+                unfinished = Path(scratch) / "root"
+                make(unfinished)
+                unfinished.rename(directory)
+    return directory
 
 
 @contextmanager

@@ -43,6 +43,9 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version-file: .python-version
       - name: List the stages, and choose their seeds
         id: list
         env:
@@ -68,12 +71,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v5
         with:
-          python-version: |
-            3.11
-            3.12
-            3.13
-            3.14
-            3.15
+          python-version-file: .python-version
       - uses: actions/setup-node@v4
         with:
           node-version: 26

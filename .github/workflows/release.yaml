@@ -1,4 +1,4 @@
-# For a tag such as v0.6.0, builds the image, the wheel and the Debian packages. It publishes them
+# For a tag such as v0.6.0, builds the image, the wheel and the Debian package. It publishes them
 # with the repository that runs it: the image in its container registry, and the files in a release.
 name: release
 
@@ -42,6 +42,9 @@ jobs:
         with:
           fetch-depth: 0  # A package's version counts the commits.
           persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version-file: .python-version
       - name: Build the image, and check that it runs
         run: |
           docker build --file Containerfile --tag "$IMAGE" \
@@ -51,12 +54,12 @@ jobs:
       - name: Build the wheel, which fits each architecture
         if: matrix.architecture == 'amd64'
         run: pipx run build
-      - name: Build the Debian packages
+      - name: Build the Debian package
         run: |
           sudo apt-get update -qq
           sudo apt-get install --yes debian-archive-keyring mmdebstrap
           python3 -m venv "$RUNNER_TEMP/venv"
-          "$RUNNER_TEMP/venv/bin/pip" install --constraint packaging/development.txt hatchling
+          "$RUNNER_TEMP/venv/bin/pip" install --constraint packaging/development.txt hatchling py-rattler
           sudo "$RUNNER_TEMP/venv/bin/python" -m tools.debian_package
       - uses: actions/upload-artifact@v4
         with:

@@ -121,7 +121,7 @@ def _remove_handler() -> None:
 def _exit() -> NoReturn:
     _exiting.set()
     # `atexit` would be too late, since Python first waits for the threads. `concurrent.futures`
-    # shuts its pools down by this private hook too, in Python 3.11 to 3.15.
+    # shuts its pools down by this private hook too.
     threading._register_atexit(_limit_wait_for_threads)  # type: ignore[attr-defined]
     raise SystemExit(SIGNAL_EXIT_BASE + signal.SIGTERM)
 

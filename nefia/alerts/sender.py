@@ -27,7 +27,7 @@ from nefia.alerts.message import Message
 from nefia.alerts.targets import Targets
 from nefia.base.privileges import drop_privileges
 from nefia.base.text import printable
-from nefia.tls.https import accept_private_cas
+from nefia.tls.https import CA_DIRECTORY, accept_private_cas, machine_bundle
 
 ACCOUNT = "nobody"
 HEARTBEAT_SECONDS = 10.0
@@ -53,7 +53,7 @@ def main() -> Receipt:
         import_module(module)
     try:
         drop_privileges(pwd.getpwnam(ACCOUNT) if os.geteuid() == 0 else None)
-    except (KeyError, OSError):
+    except KeyError, OSError:
         return Receipt(error=f"the sender cannot become the user {ACCOUNT}", reached=order.reached)
     return _Attempt(order).send(order.message) if order.message else _call(order.url)
 
@@ -67,6 +67,8 @@ def _verify_like_curl() -> None:
         return wrap_socket(context, *args, **options)
 
     ssl.SSLContext.wrap_socket = adjusted  # type: ignore[method-assign,assignment]
+    if bundle := machine_bundle():
+        os.environ.update(SSL_CERT_FILE=bundle, SSL_CERT_DIR=CA_DIRECTORY)
     # requests would trust only its own list of CAs, and not a company's.
     trusted = ssl.get_default_verify_paths()
     if bundle := trusted.cafile or trusted.capath:

@@ -13,7 +13,7 @@ T = TypeVar("T")
 HIDDEN = "[shown only by the nefia command]"
 """Stands in for a text that is not `Public`."""
 
-_PUBLIC = object()
+_PUBLIC = sentinel("_PUBLIC")
 Public: TypeAlias = Annotated[T, _PUBLIC]
 """Marks a field of a warning, a cause or an event whose text is a name, or nefia's own words.
 

@@ -19,13 +19,13 @@ from typing import Any, TypeAlias, cast
 
 import structlog
 import trio
+from hypercorn.app_wrappers import ASGIWrapper
 from hypercorn.config import Config
 from hypercorn.events import Event, Updated
 from hypercorn.protocol.h11 import H2CProtocolRequiredError, H2ProtocolAssumedError
 from hypercorn.trio.tcp_server import TCPServer
 from hypercorn.trio.worker_context import WorkerContext
 from hypercorn.typing import ConnectionState, LifespanState
-from hypercorn.utils import wrap_app
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 MAX_HEADER_BYTES = 16 << 10
@@ -190,7 +190,7 @@ class _Connection(TCPServer):
         context: WorkerContext,
         stream: trio.SSLStream[trio.SocketStream],
     ) -> None:
-        wrapped = wrap_app(cast(Any, partial(self._run_app, app)), 0, "asgi")
+        wrapped = ASGIWrapper(cast(Any, partial(self._run_app, app)))
         super().__init__(wrapped, config, context, ConnectionState(LifespanState()), stream)
 
     @property
@@ -238,7 +238,7 @@ class _Connection(TCPServer):
             self.protocol.handle = handle  # type: ignore[method-assign, assignment]
         try:
             await super()._read_data()
-        except (H2CProtocolRequiredError, H2ProtocolAssumedError):
+        except H2CProtocolRequiredError, H2ProtocolAssumedError:
             self.abort()
         self._is_reading = False
         await self.idle_task.stop()

@@ -10,7 +10,6 @@ from pathlib import Path
 
 # The same on all architectures but Alpha and MIPS. glibc has a wrapper only since 2.36.
 _SYS_PIDFD_OPEN = 434
-_CLONE_NEWNET = 0x40000000
 # linux/prctl.h
 _PR_SET_PDEATHSIG = 1
 _PR_SET_NAME = 15
@@ -27,16 +26,6 @@ def pidfd_open(pid: int) -> int:
 def memfd_create(name: str) -> int:
     """Return the descriptor of a new in-memory file, which survives `exec`. Raises OSError."""
     return checked(_libc.memfd_create(name.encode(), 0))
-
-
-def unshare_network() -> None:
-    """Move this thread into a new network namespace. Raises OSError."""
-    checked(_libc.unshare(_CLONE_NEWNET))
-
-
-def enter_network(descriptor: int) -> None:
-    """Move this thread into the network namespace of this descriptor. Raises OSError."""
-    checked(_libc.setns(descriptor, _CLONE_NEWNET))
 
 
 def become_subreaper() -> None:

@@ -230,7 +230,7 @@ def show_table(
 
 def _show_row(stream: TextIO, row: Sequence[str], widths: Sequence[int], state: int | None) -> None:
     """`state` is the column that has colours. Each write is slow, so a row takes only few."""
-    text = " ".join(map(str.ljust, row, widths)).rstrip(" ") + "\n"
+    text = " ".join(map(str.ljust, row, widths, strict=False)).rstrip(" ") + "\n"
     if state is not None and row[state] in _COLOURS:
         start = sum(widths[:state]) + state
         _write(stream, text[:start])

@@ -135,11 +135,19 @@ def dev(
 
 @root.command()
 def version() -> None:
-    """Print the version and the build id."""
+    """Print the version and the build id.
+
+    The JSON also has the versions of Python and of its OpenSSL, which the Debian package carries.
+    """
+    import platform
+    import ssl
+
     from nefia.base.build import build_id
 
     build = build_id()
-    show({"version": __version__, "build": build}, f"nefia {__version__} (build {build})")
+    ours = {"version": __version__, "build": build}
+    carried = {"python": platform.python_version(), "openssl": ssl.OPENSSL_VERSION}
+    show(ours | carried, f"nefia {__version__} (build {build})")
 
 
 @root.command()

@@ -88,7 +88,9 @@ def read_addresses(state_dir: Path) -> dict[str, list[str]]:
     try:
         with path.open("rb") as file:
             known = json.loads(file.read(MAX_FILE_BYTES))
-        if not (isinstance(known, dict) and all(map(_is_entry, known, known.values()))):
+        if not (
+            isinstance(known, dict) and all(map(_is_entry, known, known.values(), strict=True))
+        ):
             raise ValueError("it does not map host names to lists of IP addresses")
     except (OSError, ValueError, RecursionError) as error:
         if not isinstance(error, FileNotFoundError):

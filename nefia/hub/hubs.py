@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from itertools import batched
 from typing import TypeVar
 
 import structlog
@@ -187,8 +188,8 @@ class Hubs:
         files = self.files(tunnel, now)
         origin = caller_origin(self.node.node_id) if is_new else ""
         new = await self.in_thread(lambda: files.unknown(keys or now.records, origin, again=again))
-        for first in range(0, len(new), FILES_AT_ONCE):
-            await self.node.replica.change(RecordFiles(tuple(new[first : first + FILES_AT_ONCE])))
+        for some in batched(new, FILES_AT_ONCE):
+            await self.node.replica.change(RecordFiles(some))
 
     def heard(self, tunnel: Tunnel, name: str, key: str) -> Traffic:
         """Return the peer's traffic and last handshake, which may be with an earlier hub."""

@@ -13,6 +13,7 @@ import re
 import struct
 import threading
 from collections.abc import Iterable
+from itertools import batched
 from typing import NamedTuple
 
 from nefia.linux.netlink import (
@@ -95,10 +96,9 @@ class Table:
     def fill_set(self, name: str, keys: Iterable[bytes]) -> bytes:
         """Make these the only elements of a set."""
         named = attribute(2, _text(name))
-        elements = [*map(_element, keys)]
         return self._message(_DELETE_ELEMENT, 0, named) + b"".join(
-            self._message(_NEW_ELEMENT, CREATE, named, nest(3, *elements[at : at + _ELEMENTS]))
-            for at in range(0, len(elements), _ELEMENTS)
+            self._message(_NEW_ELEMENT, CREATE, named, nest(3, *some))
+            for some in batched(map(_element, keys), _ELEMENTS)
         )
 
     def add_chain(self, name: str, hook: int, priority: int, kind: str = "filter") -> bytes:

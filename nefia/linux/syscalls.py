@@ -1,4 +1,4 @@
-"""Linux calls that Python 3.11 lacks: timers on CLOCK_BOOTTIME, and signals at a death."""
+"""What fencing needs of Linux: timers on CLOCK_BOOTTIME, and signals at a death."""
 
 from __future__ import annotations
 
@@ -16,9 +16,8 @@ from pathlib import Path
 from nefia.base.linux import checked, signal_at_parents_death
 from nefia.base.protection import GUARD_NICENESS, set_niceness
 
-# linux/timerfd.h, linux/time.h, linux/sched.h, asm-generic/siginfo.h
-_TFD_TIMER_ABSTIME = _TIMER_ABSTIME = 1
-_TFD_FLAGS = os.O_NONBLOCK | os.O_CLOEXEC
+# linux/time.h, linux/sched.h, asm-generic/siginfo.h
+_TIMER_ABSTIME = 1
 _SIGEV_SIGNAL = 0
 _SCHED_RESET_ON_FORK = 0x40000000
 
@@ -29,7 +28,6 @@ TEST_TIMEOUT_SECONDS = 2.0
 
 _SIGEVENT_HEAD, _SIGEVENT_BYTES = struct.Struct("Pii"), 64
 
-_CLONE_FILES = 0x400
 _libc = ctypes.CDLL(None, use_errno=True)
 
 # On 32-bit machines the plain names take times as `long`. glibc from 2.34 and musl from 1.2 also
@@ -37,11 +35,9 @@ _libc = ctypes.CDLL(None, use_errno=True)
 if hasattr(_libc, "__timer_settime64"):
     _ITIMERSPEC = struct.Struct("qqqq")
     _timer_settime = _libc.__timer_settime64
-    _timerfd_settime = _libc.__timerfd_settime64
 else:
     _ITIMERSPEC = struct.Struct("llll")
     _timer_settime = _libc.timer_settime
-    _timerfd_settime = _libc.timerfd_settime
 
 
 def boottime() -> float:
@@ -53,7 +49,7 @@ class BootTimer:
     """A timerfd. `fd` is readable from the set time on, even if that passed during a suspend."""
 
     def __init__(self) -> None:
-        self.fd = checked(_libc.timerfd_create(time.CLOCK_BOOTTIME, _TFD_FLAGS))
+        self.fd = os.timerfd_create(time.CLOCK_BOOTTIME, flags=os.TFD_NONBLOCK)
         self._set_to = math.inf
 
     def set(self, when: float) -> None:
@@ -61,7 +57,7 @@ class BootTimer:
         if when == self._set_to:
             return
         self._set_to = when
-        checked(_timerfd_settime(self.fd, _TFD_TIMER_ABSTIME, _once_at(when), None))
+        os.timerfd_settime_ns(self.fd, flags=os.TFD_TIMER_ABSTIME, initial=_nanoseconds(when))
 
     def clear(self) -> None:
         """Reset the timer after `fd` has become readable."""
@@ -84,16 +80,16 @@ class KillTimer:
 
     def set(self, when: float) -> None:
         """Set the time at which the timer fires. Infinity disarms it."""
-        checked(_timer_settime(self._timer, _TIMER_ABSTIME, _once_at(when), None))
+        once = _ITIMERSPEC.pack(0, 0, *divmod(_nanoseconds(when), NANOSECONDS))
+        checked(_timer_settime(self._timer, _TIMER_ABSTIME, once, None))
 
     def close(self) -> None:
         checked(_libc.timer_delete(self._timer))
 
 
-def _once_at(when: float) -> bytes:
+def _nanoseconds(when: float) -> int:
     # A time of 0 disarms the timer.
-    at = 0 if when == math.inf else math.ceil(max(when * NANOSECONDS, 1))
-    return _ITIMERSPEC.pack(0, 0, *divmod(at, NANOSECONDS))
+    return 0 if when == math.inf else math.ceil(max(when * NANOSECONDS, 1))
 
 
 def verify_timers() -> None:
@@ -177,7 +173,7 @@ def detach_thread_from_files() -> None:
     """
     # Python's signal handler would write to a wakeup descriptor that this thread no longer has.
     signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
-    checked(_libc.unshare(_CLONE_FILES))
+    os.unshare(os.CLONE_FILES)
     for fd in map(int, os.listdir("/proc/thread-self/fd")):
         with suppress(OSError):  # One of them was the directory's.
             os.close(fd)

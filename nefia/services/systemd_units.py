@@ -506,7 +506,7 @@ def _no_gate(unit: str) -> str:
 async def why_cannot_run(units: Sequence[str]) -> str:
     """Return the reason why this node could not run one of the units, or ""."""
     try:
-        reasons = map(_why_unusable, units, await show(units, *_USABILITY))
+        reasons = map(_why_unusable, units, await show(units, *_USABILITY), strict=False)
     except ServiceFailed as error:
         return error.message
     return next(filter(None, reasons), "")

@@ -127,7 +127,7 @@ def test_a_receipt_says_whether_a_retry_or_the_next_message_may_succeed() -> Non
 
 @pytest.fixture
 def private_ca(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
-    """A server's context, whose trusted chain Python 3.13 would refuse by default."""
+    """A server's context, whose trusted chain Python would refuse by default."""
     files = certified(tmp_path / "ca", strict=False)
     with tempfile.NamedTemporaryFile(dir="/tmp") as trusted:  # The user nobody must read it.
         Path(trusted.name).write_bytes(files.ca.read_bytes())

@@ -58,7 +58,8 @@ class TestJson:
         assert "\u4e16" in text
 
     def test_a_form_lasts_for_one_command(self) -> None:
-        assert json.loads(run("version", "-o", "json").stdout).keys() == {"version", "build"}
+        said = json.loads(run("version", "-o", "json").stdout)
+        assert said.keys() == {"version", "build", "python", "openssl"}
         assert run("version").stdout.startswith("nefia ")
 
 

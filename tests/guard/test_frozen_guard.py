@@ -128,7 +128,7 @@ async def test_an_on_demote_that_fails_after_a_crash_is_a_warning(
 @pytest.mark.parametrize(
     ("broken", "said"),
     [
-        ("syscalls._once_at = lambda when: bytes(32)", "the timer for the end of the lease"),
+        ("syscalls._nanoseconds = lambda when: 0", "the timer for the end of the lease"),
         ("syscalls.KillTimer.set = lambda *_: None", "the timer that kills a frozen guard"),
     ],
 )

@@ -12,11 +12,13 @@ import tomllib
 from pathlib import Path
 
 from tests import DEVELOPMENT_LOCK, ROOT
+from tests.lab.machines import python
+from tools.conda_python import VERSION
 from tools.debian_system import layer, system
 
-RELEASE, PYTHON = "bookworm", "3.11"
+RELEASE = "bookworm"
 PACKAGES = (
-    "linux-image-amd64 kmod systemd systemd-sysv udev dbus apparmor procps python3 python3-venv "
+    "linux-image-amd64 kmod systemd systemd-sysv udev dbus apparmor procps tzdata "
     "wireguard-tools nftables iptables iproute2 conntrack conntrackd ethtool "
     "iputils-ping iputils-arping tcpdump curl nginx-light openssh-client openssh-server"
 )
@@ -34,7 +36,7 @@ printf "virtio_pci\\nvirtio_blk\\next4\\ncrc32c_generic\\n" \
 > "$1/usr/share/initramfs-tools/modules.d/guest"
 """
 TEST_PACKAGES = ("pytest", "pytest-timeout", "pytest-trio", "hypothesis")
-SITE_PACKAGES = f"opt/venv/lib/python{PYTHON}/site-packages"
+SITE_PACKAGES = f"opt/venv/lib/python{VERSION}/site-packages"
 CODE = ("nefia", "tests", "tools", "benchmarks", "packaging", "docs", "contributing", "fixtures")
 
 FILES = {
@@ -56,8 +58,8 @@ TasksMax=infinity
 }
 """The guest boots into job.service. The rest is in init.sh, which needs no new disk."""
 SETUP = """
-python3 -m venv --without-pip /opt/venv
-python3 -m compileall -q -j0 /opt/venv
+/usr/local/bin/python3 -m venv --without-pip /opt/venv
+/usr/local/bin/python3 -m compileall -q -j0 /opt/venv
 printf '#!/opt/venv/bin/python\\nfrom nefia.cli import main\\nmain()\\n' > /usr/local/bin/nefia
 printf '#!/bin/sh\\nexec /opt/venv/bin/python -m pytest "$@"\\n' > /usr/local/bin/pytest
 chmod +x /usr/local/bin/nefia /usr/local/bin/pytest
@@ -84,7 +86,8 @@ def system_disk() -> Path:
     """Return a disk of Debian with nefia's dependencies. It is rebuilt only when those change."""
     dependencies = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
     packages = (*dependencies, *TEST_PACKAGES)
-    base, recipe = debian(), repr((packages, DEVELOPMENT_LOCK.read_text(), FILES, SETUP))
+    base = debian()
+    recipe = repr((packages, DEVELOPMENT_LOCK.read_text(), FILES, SETUP, python.installation()))
     disk = base.with_name(f"{base.name}-{hashlib.sha256(recipe.encode()).hexdigest()[:8]}.img")
     with disk.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # Another guest may be building it.
@@ -101,8 +104,9 @@ def system_disk() -> Path:
 
 def _install(root: Path, packages: tuple[str, ...]) -> None:
     pip = (sys.executable, "-m", "pip", "install", "-qq", "--no-compile", "-c", DEVELOPMENT_LOCK)
-    for_guest = (f"--python-version={PYTHON}", "--only-binary=:all:", "--root-user-action=ignore")
+    for_guest = ("--only-binary=:all:", "--root-user-action=ignore")
     subprocess.run([*pip, *for_guest, "--target", root / SITE_PACKAGES, *packages], check=True)
+    python.add_python(root)
     for name, text in FILES.items():
         (root / name).unlink(missing_ok=True)  # It may be a link that leads out of `root`.
         (root / name).write_text(text)
@@ -122,8 +126,8 @@ def code_disk(directory: Path, job: str) -> Path:
             shutil.copy(ROOT / name, code)
         (code / "job").write_text(job)
         # The guest would take ten times as long. pytest compiles the test files by itself.
-        compile_all = ("python3", "-m", "compileall", "-q", "-x", "/test_", "/opt/src")
-        subprocess.run(["chroot", root, *compile_all], check=True)
+        compile_all = (sys.executable, "-m", "compileall", "-q", "-x", "/test_")
+        subprocess.run([*compile_all, "-d", "/opt/src", code], check=True)
         _make_disk(code, disk, "256M")
     return disk
 

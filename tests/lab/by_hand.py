@@ -31,7 +31,7 @@ def write_script(file: Path, prefix: tuple[str, ...], home: Path) -> None:
 
 def provide(site: Site, directory: Path) -> None:
     directory.mkdir(parents=True, exist_ok=True)
-    package = build(ROOT, DEBIAN, site.directory)
+    package = build(ROOT, site.directory)
     company = Company(site)
     for _ in range(3):
         machine = boot(company, package)

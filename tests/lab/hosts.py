@@ -6,7 +6,6 @@ namespace lives as long as the process that holds it. It has no name, so nothing
 
 from __future__ import annotations
 
-import ctypes
 import os
 import shutil
 import signal
@@ -27,7 +26,6 @@ from tests.waiting import SLOWDOWN
 T = TypeVar("T")
 TOOLS = ("ip", "nft", "ping", "nsenter", "unshare")
 PRIVATE_RUN = "mount -t tmpfs tmpfs /run && ip link set lo up && echo ready && exec sleep infinity"
-CLONE_NEWNET = 0x40000000
 ADD_SECONDS = 20.0 * SLOWDOWN
 
 
@@ -101,7 +99,7 @@ class Host(Opened):
     def move_thread_here(self) -> None:
         """Give the calling thread this host's network."""
         with Path(f"/proc/{self.pid}/ns/net").open() as namespace:
-            assert ctypes.CDLL(None).setns(namespace.fileno(), CLONE_NEWNET) == 0
+            os.setns(namespace, os.CLONE_NEWNET)
 
     def call(self, function: Callable[..., T], *arguments: object) -> T:
         """Call a function in this host's network, where the sockets that it makes then stay."""

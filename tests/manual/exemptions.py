@@ -55,7 +55,7 @@ DEVELOPER_COMMANDS = ("scripts/", ".ci/run", ".venv/bin/", ".nox/release/bin/")
 
 SYSTEM_COMMANDS = (
     "apt-get install ./nefia_",
-    "apt-get install python3-venv",
+    "apt-get install iproute2",
     "nefia setup",
     "nefia cluster join 10.99.0.1:9750 --start",
     "PIPX_BIN_DIR=",

@@ -49,4 +49,4 @@ def read(path: Path) -> list[Result]:
 def table(results: Iterable[Result]) -> str:
     rows = [Result._fields, *results]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
+    return "\n".join("  ".join(map(str.ljust, row, widths, strict=False)).rstrip() for row in rows)

@@ -40,7 +40,6 @@ GATE = (
     "rest",
     "queue",
     "disks:short",
-    "python-3.11:short",
     "seeds-daemon:short",
     "seeds-kv:short",
     "seeds-workers:short",

@@ -28,16 +28,8 @@ PARALLEL = f"{PLUGIN} --quiet {{|-n 2 --dist worksteal}}"
 SIMULATED = "release and not realtime"
 SIDE_BY_SIDE = "release and realtime and not alone and not trial"
 THOROUGH = "--hypothesis-profile thorough --hypothesis-seed $SEED"
-OTHER_PYTHON = "tests.release_check.other_python"
 SIMULATE = "tests.simulation.run --first $SEED --kind"
 
-VERSION_SENSITIVE = (
-    "tests/base tests/cli/test_cli_event.py::test_over_tls tests/net/test_net_acceptor.py "
-    "tests/end_to_end/test_systemd.py::test_ready_and_stopping tests/state/test_codec.py "
-    "tests/tls/test_certificates.py tests/admin/test_worker.py::TestSigterm"
-)
-"""Where versions of Python differ: ssl, what exceptions keep alive, recorded bytes, processes, and
-the interpreter's exit."""
 EVERY_DEPENDENCY = (
     "tests/base tests/cli tests/config tests/daemon tests/hub/commands tests/portal tests/releases "
     "tests/services/reactor tests/state/test_codec.py tests/tls"
@@ -67,29 +59,9 @@ TESTS = (
         "properties",
         [f"pytest {PARALLEL} -m hypothesis {THOROUGH} {{--shard 1/20|}}"],
     ),
-    *(
-        Stage(
-            f"python-{version}",
-            [
-                f"{OTHER_PYTHON} {version} {PARALLEL} {VERSION_SENSITIVE}",
-                f"{{|{OTHER_PYTHON} {version} {PLUGIN} --quiet -n 2 -m 'not release' "
-                "--ignore tests/test_scripts.py}",  # It imports what only the trials install.
-            ],
-            SUITE,
-        )
-        for version in ("3.11", "3.12", "3.13", "3.14")
-    ),
-    Stage(
-        "lowest",
-        [
-            f"{OTHER_PYTHON} 3.11 --lowest {PARALLEL} {{{VERSION_SENSITIVE}|{EVERY_DEPENDENCY}}}",
-            f"{{||{OTHER_PYTHON} 3.13 --lowest {PLUGIN} --quiet {EVERY_DEPENDENCY}}}",
-        ],
-        SUITE,
-    ),
     Stage(
         "newest",
-        [f"{OTHER_PYTHON} 3.15 --newest {PARALLEL} {{{VERSION_SENSITIVE}|{EVERY_DEPENDENCY}}}"],
+        [f"tests.release_check.newest_libraries {PARALLEL} {{tests/base|{EVERY_DEPENDENCY}}}"],
         SUITE,
     ),
     *shards("mutants", 4, "tests.mutants.run --jobs 1 --shard $I/{200|$N}", NETWORK),
@@ -151,7 +123,6 @@ SIMULATIONS = (
         ],
     ),
     Stage("model", ["tests.model.run {late services:safety|}"], SPIN),
-    trial("python-mixed", "test_mixed_pythons.py", HISTORY),
 )
 
 SSH = (debian("openssh-server", "sshd"), debian("openssh-client", "ssh"))
@@ -249,13 +220,16 @@ DEBIAN = (
         "docker-upgrade", "test_docker.py -k upgrade", DOCKER, sample=f"upgrade and {RELEASES[-1]}"
     ),
     trial("migration", "test_from_wg_easy.py", COMPANY),
-    trial("installer-python", "test_installer.py -k newest_python", COMPANY),
     *(
-        trial(f"installer-{name}", f"test_installer.py -k 'not newest' --debian {name}", COMPANY)
+        trial(f"installer-{name}", f"test_installer.py --debian {name}", COMPANY)
         for name in ("bookworm", "trixie")
     ),
     *(
-        trial(f"package-{name}", f"test_shipped.py --debian {name}", CONTAINERS + HISTORY)
+        trial(
+            f"package-{name}",
+            f"test_carried_python.py test_shipped.py --debian {name}",
+            CONTAINERS + HISTORY,
+        )
         for name in ("bookworm", "trixie")
     ),
     trial("package-settings", "test_upgrade_settings.py", CONTAINERS + HISTORY),
@@ -317,7 +291,6 @@ DEBIAN = (
     trial("socket", "test_worker_socket.py", CONTAINERS),
     trial("schedule", "test_scheduled_jobs.py", CONTAINERS),
     trial("attempts", "test_attempts.py", CONTAINERS, sample="not docker"),
-    trial("i386", "test_i386.py", NETWORK + IMAGES, sample="kill_timer"),
     trial(
         "arm64",
         "test_arm64.py",

@@ -1,11 +1,7 @@
-"""Random commands with text from all of Unicode, and what this Python makes of them.
-
-`python -m tests.state.any_python < STORIES` prints a line for each entry of `stories`.
-"""
+"""Random commands with text from all of Unicode, and what this Python makes of them."""
 
 from __future__ import annotations
 
-import sys
 from contextlib import suppress
 from ipaddress import IPv6Address
 from random import Random
@@ -109,7 +105,3 @@ def transcript(encoded):
         for entry in entries:
             yield follow(machine, entry)
         stored(machine)
-
-
-if __name__ == "__main__":
-    print(*transcript(sys.stdin.buffer.read()), sep="\n")

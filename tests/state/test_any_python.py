@@ -1,4 +1,4 @@
-"""What a replica accepts does not depend on its Python. The stage `python-mixed` runs two."""
+"""What a replica accepts does not depend on its Python."""
 
 import re
 import sys

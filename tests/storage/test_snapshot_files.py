@@ -5,9 +5,11 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Awaitable, Callable, Iterator
+from compression import zstd
 from functools import partial
 from io import BytesIO
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -441,6 +443,31 @@ def test_a_chunk_that_would_unpack_to_more_than_is_allowed() -> None:
     data = seal_chunk(0, bytes(MAX_CHUNK_BYTES + 1))
     with pytest.raises(DataDamaged, match="too large"):
         list(read_records(BytesIO(data), SnapshotInfo(described(5), (), len(data), b""), "it"))
+
+
+def read_chunk(body: bytes) -> None:
+    """Read a chunk with a good checksum, whose body is this instead of what nefia compresses."""
+    with patch.object(zstd, "compress", return_value=body):
+        data = seal_chunk(0, b"")
+    list(read_records(BytesIO(data), SnapshotInfo(described(5), (), len(data), b""), "it"))
+
+
+def test_a_frame_that_does_not_state_its_size_is_not_unpacked() -> None:
+    compressor = zstd.ZstdCompressor()
+    streamed = compressor.compress(bytes(10)) + compressor.flush()
+    with pytest.raises(DataDamaged, match="too large"):
+        read_chunk(streamed)
+
+
+def test_a_second_frame_is_not_unpacked() -> None:
+    undecodable = zstd.compress(b"\0\0\0\1\xff")
+    with pytest.raises(DataDamaged, match="do not match its metadata"):
+        read_chunk(zstd.compress(b"") + undecodable)
+
+
+def test_an_incomplete_frame_is_corrupt() -> None:
+    with pytest.raises(DataDamaged, match="incomplete"):
+        read_chunk(zstd.compress(bytes(range(200)))[:-1])
 
 
 async def test_an_operator_can_read_the_metadata(tmp_path: Path) -> None:

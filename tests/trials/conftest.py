@@ -50,7 +50,7 @@ def debian_site(disks: Path, image: Path) -> Iterator[Site]:
 @pytest.fixture(scope="session")
 def package(debian: str, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The Debian package of this checkout."""
-    return build(ROOT, debian, tmp_path_factory.mktemp("package"))
+    return build(ROOT, tmp_path_factory.mktemp("package"))
 
 
 @pytest.fixture

@@ -6,17 +6,17 @@ import os
 import shlex
 import shutil
 import subprocess
+import sys
 import tempfile
 from pathlib import Path
 from subprocess import PIPE, STDOUT, CompletedProcess
-from unittest.mock import patch
 
 from tests.lab.machines.base import Machine
 from tests.lab.machines.images import INSTALL, cached_layer, run_in
 from tests.lab.machines.nspawn import base_image
 from tests.lab.site import Site
 from tests.manual.pages import program
-from tools.debian_package import ROOT, build
+from tools.debian_package import ROOT
 
 EXEMPTION = "etc/needrestart/conf.d/nefia-units.conf"
 
@@ -26,9 +26,9 @@ def package_of(commit: str, debian: str, directory: Path) -> Path:
     source = directory / "earlier"
     subprocess.run(["git", "clone", "--quiet", "--shared", "-n", ROOT, source], check=True)
     subprocess.run(["git", "checkout", "--quiet", "--detach", commit], cwd=source, check=True)
-    # Up to 0.7.0, the build lets Debian 12's pip choose a newer PyJWT than the locked one.
-    with patch.dict(os.environ, PIP_NO_DEPS="1"):
-        return build(source, debian, directory)
+    # Up to 0.10.0, each release of Debian has a package of its own. Later tools ignore its name.
+    argv = (sys.executable, "-m", "tools.debian_package", debian)
+    return Path(subprocess.check_output(argv, cwd=source, text=True).strip())
 
 
 def image_of_release(commit: str, debian: str) -> Path:

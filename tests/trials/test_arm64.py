@@ -1,7 +1,7 @@
 """What can be checked for arm64 on another machine.
 
-qemu translates the system calls of Debian's Python for this machine's kernel. It has no nftables,
-so no fence in the kernel runs.
+qemu translates the system calls of the package's Python for this machine's kernel. It has no
+nftables, so no fence in the kernel runs.
 """
 
 from __future__ import annotations
@@ -10,32 +10,32 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from nefia.base import linux, privileges, protection, streams
 from nefia.config.files import view
 from nefia.linux import netlink, syscalls, wireguard
 from nefia.services.virtual_ip import claims
 from tests import ROOT
 from tests.lab.hosts import needs
-from tests.packaged import lock_for
+from tests.packaged import LOCK
 from tests.trials.foreign_python import assert_tests_pass
+from tools import conda_python
+from tools.debian_package import PREFIX
 from tools.debian_system import system
 
-GLIBC_OF_PYTHON = {"3.11": 36, "3.13": 41}
-"""The minor version of glibc in the Debian that has each Python."""
+GLIBC_MINOR = 36
+"""That of Debian 12."""
 HEADERS = """
 stddef.h signal.h sched.h time.h sys/ioctl.h sys/mman.h sys/mount.h sys/prctl.h sys/socket.h
-sys/syscall.h sys/timerfd.h net/if.h linux/capability.h linux/filter.h linux/genetlink.h
+sys/syscall.h net/if.h linux/capability.h linux/filter.h linux/genetlink.h
 linux/rtnetlink.h linux/wireguard.h
 """
 CONSTANTS = {
-    linux: "CLONE_NEWNET PR_SET_PDEATHSIG PR_SET_CHILD_SUBREAPER PR_GET_CHILD_SUBREAPER",
+    linux: "PR_SET_PDEATHSIG PR_SET_CHILD_SUBREAPER PR_GET_CHILD_SUBREAPER",
     protection: "MCL_CURRENT MCL_FUTURE MCL_ONFAULT",
-    view: "CLONE_NEWNS CLONE_NEWUSER MS_BIND MS_REC MS_UNBINDABLE MS_PRIVATE",
+    view: "MS_BIND MS_REC MS_UNBINDABLE MS_PRIVATE",
     netlink: "SIOCGIFINDEX",
     privileges: "PR_SET_DUMPABLE PR_SET_NO_NEW_PRIVS",
-    syscalls: "TFD_TIMER_ABSTIME TIMER_ABSTIME SIGEV_SIGNAL SCHED_RESET_ON_FORK CLONE_FILES",
+    syscalls: "TIMER_ABSTIME SIGEV_SIGNAL SCHED_RESET_ON_FORK",
 }
 """Each module has them under the header's name, after an underscore."""
 EXPRESSIONS = {
@@ -63,8 +63,8 @@ EXPRESSIONS = {
 }
 """The native formats of `struct` have these sizes on every 64-bit machine."""
 PYTHON = """#!/bin/sh
-export PYTHONHOME={root}/usr PYTHONPATH={checkout}:{packages}
-exec qemu-aarch64-static -L {root} {root}/usr/bin/python3.11 "$@"
+export PYTHONHOME={home} PYTHONPATH={checkout}:{packages} PYTHONDONTWRITEBYTECODE=1
+exec qemu-aarch64-static -L {root} {home}/bin/python "$@"
 """
 PROGRAM = """
 import platform, nefia.daemon.startup, nefia.hub.feature, nefia.portal.process
@@ -75,18 +75,17 @@ assert netlink.Netlink(netlink.NETLINK_ROUTE).describe_link(1).names == ["lo"]
 """
 
 
-def install_wheels(python: str, target: Path) -> None:
-    glibcs = range(17, GLIBC_OF_PYTHON[python] + 1)
+def install_wheels(target: Path) -> None:
+    glibcs = range(17, GLIBC_MINOR + 1)
     platforms = ["manylinux2014_aarch64", *(f"manylinux_2_{each}_aarch64" for each in glibcs)]
     argv = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--require-hashes"]
-    argv += ["--only-binary=:all:", "--no-compile", f"--python-version={python}"]
+    argv += ["--only-binary=:all:", "--no-compile"]
     argv += [f"--target={target}", *(f"--platform={each}" for each in platforms)]
-    subprocess.run([*argv, "-r", lock_for(python, target.parent)], check=True)
+    subprocess.run([*argv, "-r", LOCK], check=True)
 
 
-@pytest.mark.parametrize("python", GLIBC_OF_PYTHON)
-def test_the_lock_has_a_wheel_of_each_dependency(python: str, tmp_path: Path) -> None:
-    install_wheels(python, tmp_path)
+def test_the_lock_has_a_wheel_of_each_dependency(tmp_path: Path) -> None:
+    install_wheels(tmp_path)
     assert [*tmp_path.rglob("*aarch64*.so")], "pip has taken the wheels of another architecture"
 
 
@@ -104,10 +103,11 @@ def test_the_numbers_and_structures_of_system_calls_are_those_of_the_headers() -
 
 @needs("mmdebstrap", "qemu-aarch64-static")
 def test_the_daemons_modules_load_and_the_guards_timers_fire(tmp_path: Path) -> None:
-    root = system("bookworm", "--architectures=arm64", "--variant=extract", "--include=python3")
-    install_wheels("3.11", packages := tmp_path / "packages")
+    root = system("bookworm", "--architectures=arm64", "--variant=extract", "--include=libstdc++6")
+    home = conda_python.installation(PREFIX, "aarch64")
+    install_wheels(packages := tmp_path / "packages")
     python = tmp_path / "python"
-    python.write_text(PYTHON.format(root=root, checkout=ROOT, packages=packages))
+    python.write_text(PYTHON.format(root=root, home=home, checkout=ROOT, packages=packages))
     python.chmod(0o755)
     subprocess.run([python, "-c", PROGRAM], check=True)
     assert_tests_pass(ROOT / "tests/guard/test_kill_timer.py", python)

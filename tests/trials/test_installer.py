@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -18,6 +19,7 @@ from tests.lab import faults
 from tests.lab.company import Company
 from tests.lab.first_hub import APT_OPTIONS, follow_page, secrets_of
 from tests.lab.hosts import needs
+from tests.lab.machines import python
 from tests.lab.machines.images import scratch, with_packages
 from tests.lab.machines.nspawn import NspawnMachine, base_image, nspawn
 from tests.lab.procedures import (
@@ -33,27 +35,18 @@ from tests.lab.site import Site
 from tests.lab.virtual_ip_watch import on_one_host
 from tests.manual.pages import blocks, commands
 from tests.packaged import BUILD_TOOL, INSTALLED, LOCK
-from tests.release_check.other_python import find
 from tests.trials.package_steps import EXEMPTION, invocations
 from tests.waiting import at_leisure
-from tools.debian_package import NETWORK, ROOT, build_system
-from tools.debian_system import layer
+from tools.debian_package import ROOT
 
 pytestmark = needs("pebble", "curl")
 
 PREREQUISITES, _SCRIPT = (command for command, _ in commands(blocks("docs/start/install.md")[0]))
 CHECKOUT = "root/my nefia"
 SCRIPT = f"cd '/{CHECKOUT}' && umask 077 && PIP_NO_INDEX=1 PIP_FIND_LINKS=/root/wheels {_SCRIPT}"
-DOWNLOAD = f"""
-python3 -m venv /root/tools
-for wanted in '--no-deps -r /root/requirements.txt' {BUILD_TOOL}; do
-    env -u TMPDIR -u PIP_FIND_LINKS /root/tools/bin/pip download -q -d /root/wheels $wanted
-done
-"""
 EMPTY_PACKAGE = (
     "Package: nefia\nVersion: 0\nArchitecture: all\nMaintainer: none\nDescription: empty\n"
 )
-NEWEST_PYTHON = "3.15"
 
 
 def copy_checkout(root: Path) -> None:
@@ -63,16 +56,13 @@ def copy_checkout(root: Path) -> None:
 
 @pytest.fixture(scope="module")
 def image(debian: str) -> Iterator[Path]:
-    """A bare Debian with a checkout, and with archives for apt and pip."""
+    """A bare Debian with a checkout and Python 3.15, and with archives for apt and pip."""
     with scratch() as directory:
         files = directory / "files"
-        system = directory / "system"
-        with layer(build_system(debian), system):
-            for path in filter(Path.exists, map(Path, NETWORK)):
-                shutil.copy(path, system / path.relative_to("/"))
-            shutil.copy(LOCK, system / "root")
-            subprocess.run(["chroot", system, "sh", "-ec", DOWNLOAD], check=True)
-            shutil.copytree(system / "root/wheels", files / "root/wheels")
+        download = (sys.executable, "-m", "pip", "download", "-q", "--dest", files / "root/wheels")
+        subprocess.run([*download, "--no-deps", "--requirement", LOCK], check=True)
+        subprocess.run([*download, BUILD_TOOL], check=True)
+        python.add_python(files)
         copy_checkout(files)
         archives = with_packages(debian, "venv", f"{PREREQUISITES} --download-only {APT_OPTIONS}")
         yield Path(f"{files}:{archives}:{base_image(debian)}")
@@ -100,17 +90,20 @@ def install(machine: NspawnMachine) -> None:
 
 def test_a_refusal_names_its_cause_and_changes_nothing(debian_site: Site):
     machine = debian_site.add_machine()
+    for link in python.LINKS:
+        machine.run("rm", f"/{link}")
     before = installed(machine.root)
     told = machine.type(SCRIPT, fails=True)
-    assert "Python 3.11" in told
+    assert "PYTHON=" in told
+    assert "Debian package" in told
     assert "wireguard-tools" in told
     bracketed = f"cd && ln -s '/{CHECKOUT}' 'nefia[1]' && 'nefia[1]'/{_SCRIPT}"
     assert "Rename the checkout" in machine.type(bracketed, fails=True)
     machine.write("root/package/DEBIAN/control", EMPTY_PACKAGE)
     machine.type("cd && dpkg-deb --build package && dpkg -i package.deb")
-    assert "Debian package" in machine.type(SCRIPT, fails=True)
+    assert "apt-get remove nefia" in machine.type(SCRIPT, fails=True)
     machine.type("dpkg --remove nefia")
-    assert "Debian package" not in machine.type(SCRIPT, fails=True)
+    assert "apt-get remove nefia" not in machine.type(SCRIPT, fails=True)
     assert installed(machine.root) == before
 
 
@@ -127,36 +120,17 @@ def test_a_killed_installation_can_be_removed_and_repeated(debian_site: Site):
     install(machine)
 
 
-@pytest.fixture
-def with_newest_python(debian: str, disks: Path) -> Iterator[Site]:
-    """The Python must work from a copy of its directory, as those of conda, uv and pyenv do."""
-    if not (python := find(NEWEST_PYTHON)):
-        pytest.skip(f"needs python{NEWEST_PYTHON}, on the PATH or in pyenv")
-    files = disks / "files"
-    shutil.copytree(Path(python).resolve().parents[1], files / "opt/python", symlinks=True)
-    subprocess.run(["chmod", "-R", "go-w", files / "opt/python"], check=True)
-    download = (python, "-m", "pip", "download", "--quiet", "--dest", files / "root/wheels")
-    subprocess.run([*download, "--no-deps", "--requirement", LOCK], check=True)
-    subprocess.run([*download, BUILD_TOOL], check=True)
-    copy_checkout(files)
-    with Site(
-        disks, nspawn(Path(f"{files}:{base_image(debian)}")), count=1, network=MANUAL
-    ) as site:
-        yield site
-
-
-def test_the_newest_python_needs_no_compiler_and_selinux_gets_labels(with_newest_python: Site):
+def test_it_needs_no_compiler_and_selinux_gets_labels(debian_site: Site):
     """The machine has no SELinux, so stand-ins for its tools note what the script asks of them."""
-    [machine] = with_newest_python.machines
+    machine = debian_site.add_machine()
+    machine.type(f"{PREREQUISITES} {APT_OPTIONS}")
     for name in ("selinuxenabled", "chcon", "semanage"):
         machine.write(f"usr/local/bin/{name}", '#!/bin/sh\necho "${0##*/} $*" >>/root/selinux\n')
     machine.type("! command -v cc && ! command -v gcc && ! command -v rustc")
-    machine.type(f"export PYTHON=/opt/python/bin/python{NEWEST_PYTHON} && {SCRIPT}")
-    told = machine.type("/usr/local/lib/nefia/current/bin/python --version")
-    assert told.startswith(f"Python {NEWEST_PYTHON}.")
+    machine.type(f"export PYTHON={python.PYTHON} && {SCRIPT}")
     machine.write(YAML, first_config({}))
     form_cluster(machine)
-    assert with_newest_python.leader() is machine
+    assert debian_site.leader() is machine
 
     programs = machine.type("realpath /usr/local/lib/nefia/current/bin").strip()
     machine.type(f"{SCRIPT} --uninstall")

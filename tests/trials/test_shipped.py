@@ -118,7 +118,7 @@ def await_successor(hub: ManualHub, leader: NspawnMachine) -> None:
 def image(debian: str) -> Path:
     """A bare Debian is tried before nefia is built, so that no failure of nefia causes a skip."""
     try:
-        build_system(debian)
+        build_system()
         with scratch() as disks, Site(disks, nspawn(base_image(debian)), count=1):
             return base_image(debian)
     except (AssertionError, OSError, subprocess.SubprocessError) as error:

@@ -29,8 +29,6 @@ from nefia.config.files.places import opened
 NOT_RUN = 127
 """The exit code if the validator was not started. A shell uses it for a missing program too."""
 
-_CLONE_NEWNS = 0x20000
-_CLONE_NEWUSER = 0x10000000
 _MS_BIND = 1 << 12
 _MS_REC = 1 << 14
 _MS_UNBINDABLE = 1 << 17
@@ -76,9 +74,9 @@ def _enter_view(root: Path, changes: Mapping[Path, Change]) -> None:
     uid = os.geteuid()
     gid = os.getegid()
     if uid == 0:
-        checked(_libc.unshare(_CLONE_NEWNS))
+        os.unshare(os.CLONE_NEWNS)
     else:  # Any other user may mount only within a user namespace.
-        checked(_libc.unshare(_CLONE_NEWNS | _CLONE_NEWUSER))
+        os.unshare(os.CLONE_NEWNS | os.CLONE_NEWUSER)
         maps = {"setgroups": "deny", "uid_map": f"{uid} {uid} 1", "gid_map": f"{gid} {gid} 1"}
         for name, text in maps.items():
             Path("/proc/self", name).write_text(text)

@@ -53,7 +53,6 @@ _KEEPALIVED_KEYS = {
 }
 _TAG_PREFIX = "tag:yaml.org,2002:"
 _SPACE = "[ \t\u00a0\u2007\u202f]"
-# Before Python 3.11.5, a possessive quantifier on a group matches too much. Debian 12 has 3.11.2.
 _AROUND_KEY = re.compile(
     rf"^(?:(?!\t){_SPACE})*(?:-{_SPACE}++)*(?:[\w.<-]++:{_SPACE}++)?"
     rf"|(?<!{_SPACE}){_SPACE}++(?=\r?$)",
@@ -156,7 +155,7 @@ def _compose(text: str, report: Report) -> Node | None:
     except ReaderError as error:
         line = text.count("\n", 0, error.position) + 1
         report.fail(f"has the control character U+{error.character:04X}; remove it", line)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         # ruamel.yaml raises these for an escape that is out of range for `chr`.
         report.fail("has an escape beyond \\U0010FFFF; remove it")
     except AssertionError:  # It asserts that a %YAML line names 1.1 or 1.2.

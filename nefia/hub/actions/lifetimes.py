@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import batched
 
 import structlog
 from msgspec.structs import replace
@@ -96,8 +97,8 @@ async def outlasting(gate: Gate, service: str, lifetime_ms: int) -> list[TunnelP
 
 
 async def _commit_for(gate: Gate, devices: list[TunnelPeer], command: StartLifetimes) -> None:
-    for first in range(0, len(devices), MAX_APPROVALS_AT_ONCE):
-        keys = [each.public_key for each in devices[first : first + MAX_APPROVALS_AT_ONCE]]
+    for some in batched(devices, MAX_APPROVALS_AT_ONCE):
+        keys = [each.public_key for each in some]
         await gate.grants.commit(replace(command, public_keys=tuple(keys)))
 
 

@@ -18,6 +18,7 @@ import threading
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import cache, lru_cache
+from itertools import batched
 from pathlib import Path as FilePath
 from typing import NamedTuple
 
@@ -140,7 +141,7 @@ class Timeouts(NamedTuple):
 
 
 def timeouts() -> Timeouts:
-    return Timeouts(*map(_setting, Timeouts._fields, Timeouts()))
+    return Timeouts(*map(_setting, Timeouts._fields, Timeouts(), strict=True))
 
 
 def capacity() -> int:
@@ -224,8 +225,8 @@ class Conntrack:
         made it that came too early.
         """
         errors: list[int] = []
-        for first in range(0, len(insertions), self._batch_size):
-            refused = self._send(insertions[first : first + self._batch_size])
+        for some in batched(insertions, self._batch_size):
+            refused = self._send(some)
             for _ in range(MAX_REPLACEMENTS):
                 errors += [code for code, _ in refused if code != errno.EEXIST]
                 again = [_replacement(each) for code, each in refused if code == errno.EEXIST]
@@ -236,8 +237,8 @@ class Conntrack:
 
     def delete(self, paths: Sequence[Path]) -> None:
         """Delete the entries that have these paths, as far as they exist."""
-        for first in range(0, len(paths), self._batch_size):
-            for code, _ in self._send([*map(_deletion, paths[first : first + self._batch_size])]):
+        for some in batched(paths, self._batch_size):
+            for code, _ in self._send([*map(_deletion, some)]):
                 if code != errno.ENOENT:
                     raise OSError(code, os.strerror(code))
 

@@ -153,7 +153,7 @@ class Uplinks:
             given = given_networks(own, dns)
             return given, self._ways.losses(given, of_leader), self._ways.exits()
 
-        has_new_settings = any(map(operator.is_not, (*tables, dns), self._seen))
+        has_new_settings = any(map(operator.is_not, (*tables, dns), self._seen, strict=False))
         has_new_routes = bool(self._given) and self._watch.take_change()
         if not any(tables):
             self._given = []

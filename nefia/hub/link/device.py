@@ -25,6 +25,7 @@ from collections.abc import (
 )
 from contextlib import suppress
 from functools import partial
+from itertools import batched
 from typing import TypeVar
 
 import trio
@@ -322,8 +323,8 @@ class Device:
         if after_batch is None:
             await self._add("".join(sections))
         else:
-            for start in range(0, len(sections), BATCH_PEERS):
-                await self._add("".join(sections[start : start + BATCH_PEERS]))
+            for some in batched(sections, BATCH_PEERS):
+                await self._add("".join(some))
                 await after_batch()
         self._awaiting_endpoint = (self._awaiting_endpoint - due) | held
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Collection, Container, Iterator, Mapping, Sequence
 from contextlib import suppress
+from itertools import batched
 from typing import Protocol
 
 from nefia.api.remarks.tunnels import SourceMissing
@@ -144,8 +145,8 @@ class EndpointRecorder:
             for peer in filter(is_new, heard)
         ]
         try:
-            for first in range(0, len(changes), SIGHTINGS_PER_COMMAND):
-                await memory.record(changes[first : first + SIGHTINGS_PER_COMMAND])
+            for some in batched(changes, SIGHTINGS_PER_COMMAND):
+                await memory.record(some)
         except TooLarge as error:
             self.problem = f"some endpoints will be lost at a failover: {error.message.rstrip('.')}"
         if are_due:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Collection, Container, Iterable, Iterator, Mapping
 from functools import cached_property, lru_cache
 from ipaddress import ip_interface
-from types import MappingProxyType
 
 from attrs import evolve, field, frozen
 from msgspec import UNSET, UnsetType
@@ -53,16 +52,16 @@ class PeerRegistry:
     """Maps each member's IP address, written as a network, to its id."""
     disabled: Collection[str] = field(default=frozenset(), eq=id)
     """The public keys that are disabled in all tunnels."""
-    profiles: Mapping[tuple[str, str], PeerProfile] = field(default=MappingProxyType({}), eq=id)
+    profiles: Mapping[tuple[str, str], PeerProfile] = field(default=frozendict(), eq=id)
     """The peers' owners, groups and settings, by service and public key."""
     defaults: Mapping[str, TunnelDefaults] = field(factory=dict)
     """The tunnels' defaults, by service."""
-    access: Mapping[str, TunnelAccess] = field(default=MappingProxyType({}), eq=id)
+    access: Mapping[str, TunnelAccess] = field(default=frozendict(), eq=id)
     """The access rules of the tunnels that have some, by service."""
-    people: rule.PersonRecords = field(default=MappingProxyType({}), eq=id)
-    dns: Mapping[str, TunnelDns] = field(default=MappingProxyType({}), eq=id)
+    people: rule.PersonRecords = field(default=frozendict(), eq=id)
+    dns: Mapping[str, TunnelDns] = field(default=frozendict(), eq=id)
     """The settings of the tunnels that answer DNS, by service."""
-    unused_names: Mapping[str, UnusedNames] = field(default=MappingProxyType({}), eq=id)
+    unused_names: Mapping[str, UnusedNames] = field(default=frozendict(), eq=id)
     """The named networks of the tunnels that have no access rules, by service."""
 
     def policy_of(self, service: str) -> AccessPolicy:

@@ -5,7 +5,8 @@ Below feature level 6 nothing is stored, so nobody gets a deadline before the up
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
+from itertools import batched
 
 from attrs import frozen
 
@@ -46,7 +47,7 @@ class Deadlines:
     async def start(self, people: Iterable[Identity]) -> None:
         """Give each of these people a deadline, unless they have one."""
         new = [who for who in people if not self._of(who)]
-        for some in _batches(new):
+        for some in batched(new, MAX_APPROVALS_AT_ONCE):
             await self._hubs.context.commit(MarkUnchecked(some), "")
 
     async def renew(self, who: Identity) -> None:
@@ -54,10 +55,5 @@ class Deadlines:
         await self._hubs.context.commit(MarkUnchecked((who,), has_signed_in=True), "")
 
     async def clear(self, people: Iterable[Identity]) -> None:
-        for some in _batches([who for who in people if self._of(who)]):
+        for some in batched([who for who in people if self._of(who)], MAX_APPROVALS_AT_ONCE):
             await self._hubs.context.commit(ClearUnchecked(some), "")
-
-
-def _batches(people: list[Identity]) -> Iterator[tuple[Identity, ...]]:
-    for first in range(0, len(people), MAX_APPROVALS_AT_ONCE):
-        yield tuple(people[first : first + MAX_APPROVALS_AT_ONCE])

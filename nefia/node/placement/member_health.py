@@ -254,7 +254,7 @@ class MemberHealth:
                 self.refresh()
         service_lease = self.replica.applier.machine.service_lease
         seen = service_lease, service_lease.own_changes, self.replica.raft.log.configuration
-        if self._seen is None or any(map(operator.is_not, self._seen, seen)):
+        if self._seen is None or any(map(operator.is_not, self._seen, seen, strict=False)):
             self._seen = seen
             self.placement = PlacementState.of(service_lease)
             self.notify()

@@ -41,6 +41,7 @@ from nefia.guard.commands import describe_exit, environment_for, find_account
 from nefia.guard.kinds.systemd import own_unit
 from nefia.services.reactor.events import HostEvent
 from nefia.services.reactor.rules import rendered_argument, rendered_values
+from nefia.tls.https import client_context
 
 if TYPE_CHECKING:
     from httpx2 import AsyncClient
@@ -292,6 +293,7 @@ def _new_client() -> AsyncClient:
 
     try:
         return AsyncClient(
+            verify=client_context(None),
             timeout=None,
             follow_redirects=False,
             limits=Limits(max_connections=None),
@@ -300,6 +302,6 @@ def _new_client() -> AsyncClient:
     # A SOCKS proxy needs a package that may be missing.
     except (ImportError, InvalidURL, OSError, ValueError) as error:
         raise ActionFailed(
-            "the daemon's environment names a proxy (*_PROXY) or CAs (SSL_CERT_*) that "
+            "the proxy of the daemon's environment (*_PROXY) or the machine's CAs "
             f"cannot be used: {_describe_safely(error)}"
         ) from error

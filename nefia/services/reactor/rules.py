@@ -51,7 +51,7 @@ _COMPARE: dict[str, Callable[[Any, Any], bool]] = {
     "<=": le,
     "<": lt,
 }
-_MISSING = object()
+_MISSING = sentinel("_MISSING")
 _encode = msgspec.json.Encoder().encode
 
 

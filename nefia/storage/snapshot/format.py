@@ -13,11 +13,11 @@ import json
 import struct
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from compression import zstd
 from contextlib import contextmanager
 from hashlib import blake2b
 from typing import Any, BinaryIO, TypeAlias, cast
 
-import zstandard
 from attrs import frozen
 
 from nefia.base.errors import DataDamaged, NewerFormat, NotFound
@@ -131,7 +131,7 @@ def encode_record(record: Record) -> bytes:
 def seal_chunk(number: int, records: bytes) -> bytes:
     """Build chunk `number`, counted from 0. It compresses the records, so call it in a thread."""
     with _allocating():
-        body = zstandard.ZstdCompressor(level=COMPRESSION_LEVEL).compress(records)
+        body = zstd.compress(records, level=COMPRESSION_LEVEL)
     return _CHUNK.pack(len(body), _chunk_checksum(number, body)) + body
 
 
@@ -140,7 +140,7 @@ def _allocating() -> Iterator[None]:
     """Zstandard reports a lack of memory with the same exception as bad data."""
     try:
         yield
-    except zstandard.ZstdError as error:
+    except zstd.ZstdError as error:
         if "not enough memory" in str(error):
             raise MemoryError(str(error)) from error
         raise
@@ -160,7 +160,6 @@ def read_records(file: BinaryIO, info: SnapshotInfo, where: str) -> Iterator[tup
     Raises DataDamaged, which names `where`, for a corrupt chunk and for data that do not match
     `info`.
     """
-    decompressor = zstandard.ZstdDecompressor()
     hasher, found = data_hasher(), Counter[str]()
     number = 0
     while header := file.read(_CHUNK.size):
@@ -170,11 +169,13 @@ def read_records(file: BinaryIO, info: SnapshotInfo, where: str) -> Iterator[tup
         hasher.update(header)
         hasher.update(body)
         try:
-            if not 0 <= zstandard.frame_content_size(body) <= MAX_CHUNK_BYTES:
+            # A frame need not state its size, whatever the type stubs say.
+            size_bytes: int | None = zstd.get_frame_info(body).decompressed_size
+            if size_bytes is None or size_bytes > MAX_CHUNK_BYTES:
                 raise corrupt(where, f"chunk {number} is too large")
             with _allocating():
-                records = _records_of(decompressor.decompress(body))
-        except (zstandard.ZstdError, struct.error, Malformed) as error:
+                records = _records_of(_first_frame_of(body))
+        except (zstd.ZstdError, struct.error, Malformed) as error:
             raise corrupt(where, f"chunk {number} does not decode: {error}") from error
         number += 1
         kinds = [record.stored.kind for record in records]
@@ -183,6 +184,15 @@ def read_records(file: BinaryIO, info: SnapshotInfo, where: str) -> Iterator[tup
     expected = Counter({size.kind: size.count for size in info.kinds})
     if hasher.digest() != info.data_checksum or found != expected:
         raise corrupt(where, "its data do not match its metadata")
+
+
+def _first_frame_of(body: bytes) -> bytes:
+    """`zstd.decompress` would go on with further frames, whose sizes nobody has checked."""
+    decompressor = zstd.ZstdDecompressor()
+    records = decompressor.decompress(body)
+    if not decompressor.eof:
+        raise zstd.ZstdError("the frame is incomplete")
+    return records
 
 
 def _body_of(file: BinaryIO, header: bytes, number: int) -> bytes | None:

@@ -251,7 +251,7 @@ class LogIndex:
             if not self.first_index <= first <= last:
                 return []
             some = slice(bisect_right(self._firsts, first) - 1, bisect_right(self._firsts, last))
-            places = map(Location, self._segments[some], self._sectors[some])
+            places = map(Location, self._segments[some], self._sectors[some], strict=True)
             firsts = [*self._firsts[some], last + 1]
         return [
             Span(place, max(begin, first), after - 1)

@@ -42,7 +42,6 @@ PACKAGES = (
 ADD_SSH = "apt-get update && apt-get install --yes --no-install-recommends openssh-client"
 CHECKOUT = "/root/nefia"
 """Commands on a machine run in this directory."""
-BASE = "docker.io/library/debian:13-slim"
 BUILD_SECONDS = 1200.0
 BOOT = """
 root=$0 disk=$1
@@ -197,4 +196,5 @@ def _import_base(builder: DockerMachine) -> None:
             subprocess.run(("tar", "-C", merged, *left_out, "-cf", archive, "."), check=True)
         offline = "--change=ENV PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels"
         builder.run("docker", "import", offline, "/root/base.tar", name)
-    builder.run("docker", "tag", name, BASE)
+    [base] = re.findall(r"(?m)^ARG BASE=(.*)", recipe)
+    builder.run("docker", "tag", name, base)

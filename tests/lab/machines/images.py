@@ -17,7 +17,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.lab.machines.nspawn import ENVIRONMENT, base_image
-from tools.debian_package import ROOT, build
+from tools.debian_package import PREFIX, ROOT, build
 from tools.debian_system import layer
 
 INSTALL = "apt-get install --yes --no-install-recommends wireguard-tools wireguard-go"
@@ -25,6 +25,8 @@ INSTALL = "apt-get install --yes --no-install-recommends wireguard-tools wiregua
 RECIPE = (
     ROOT / "pyproject.toml",
     ROOT / "tools/debian_package.py",
+    ROOT / "tools/conda_python.py",
+    ROOT / "packaging/python.txt",
     ROOT / "packaging/requirements.txt",
     *sorted(ROOT.glob("packaging/debian/*")),
 )
@@ -45,13 +47,13 @@ def scratch() -> Iterator[Path]:
 def image_of_checkout(release: str, directory: Path, checkout: Path = ROOT) -> Path:
     """Return the layers for `nspawn`. Later edits of the checkout do not change them."""
     base = base_image(release)
-    below = f"{package_layer(release, base)}:{_downloaded(base)}:{base}"
+    below = f"{package_layer(base)}:{_downloaded(base)}:{base}"
     root = directory / "checkout"
     with layer(Path(below), root):
         [program] = root.glob("usr/lib/nefia/lib/*/site-packages/nefia")
         shutil.rmtree(program)
         shutil.copytree(checkout / "nefia", program, ignore=shutil.ignore_patterns("__pycache__"))
-        run_in(root, f"python3 -m compileall -q /{program.relative_to(root)}")
+        run_in(root, f"{PREFIX}/bin/python -m compileall -q /{program.relative_to(root)}")
         for unit in (*checkout.glob("packaging/*.service"), *checkout.glob("packaging/*.socket")):
             # packaging/debian/rules makes the same two changes.
             text = unit.read_text().replace("/usr/local/bin/", "/usr/bin/")
@@ -66,12 +68,13 @@ def with_packages(release: str, name: str, command: str) -> Path:
     return cached_layer(base, name, command.encode(), lambda root: run_in(root, command))
 
 
-def package_layer(release: str, base: Path) -> Path:
+def package_layer(base: Path) -> Path:
     """Return the layer that installing the package adds to `base`."""
 
     def install(root: Path) -> None:
-        built = build(ROOT, release, root / "var/tmp")
-        run_in(root, f"{INSTALL} /var/tmp/{built.name}")
+        built = build(ROOT, root / "var/tmp")
+        # The scenarios' own programs run on Debian's Python.
+        run_in(root, f"{INSTALL} python3 /var/tmp/{built.name}")
 
     recipe = INSTALL.encode() + b"".join(path.read_bytes() for path in RECIPE)
     return cached_layer(base, "nefia", recipe, install)

@@ -15,11 +15,12 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import nefia
+from tests.lab.machines import python
 from tests.lab.machines.base import COMMAND_SECONDS, Place
 from tests.lab.machines.container import ContainerMachine
 from tests.lab.machines.nspawn import ENVIRONMENT
 from tools.debian_package import ROOT
-from tools.debian_system import system
+from tools.debian_system import cached, system
 
 IMAGE = f"localhost/nefia:{nefia.__version__}"
 COMPOSE = "podman-compose==1.3.0"
@@ -77,8 +78,14 @@ def _compose_beside(store: Path) -> Path:
 
 
 def debian_for_images() -> Path:
-    """Return the system that stands in for the registry's image of Debian."""
-    return system("trixie", "--skip=cleanup/apt", "--include=ca-certificates")
+    """Return the system that stands in for the registry's image of Python, which is a Debian."""
+    debian = system("trixie", "--skip=cleanup/apt", "--include=ca-certificates,tzdata")
+
+    def make(root: Path) -> None:
+        subprocess.run(["cp", "-a", debian, root], check=True)
+        python.add_python(root)
+
+    return cached(f"{debian.name}-{python.installation().name}", make)
 
 
 def build_image() -> Path:

@@ -93,7 +93,7 @@ def make_image(
 def with_docker(image: Path, *, newest_compose: bool) -> Kind:
     """Return the machines that boot the layers of `image`, and above them one with Docker."""
     base = base_image(DEBIAN)
-    package = package_layer(DEBIAN, base)
+    package = package_layer(base)
     docker = cached_layer(package, "docker", INSTALL.encode(), _install, below=base)
     image = Path(f"{docker}:{image}")
     if newest_compose:

@@ -5,13 +5,14 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
+from tests.lab.machines import python
 from tests.lab.machines.images import cached_layer, package_layer, run_in
 from tests.lab.machines.nspawn import base_image
 from tools.debian_package import NETWORK
 
 VENV = "/opt/venv"
 """A virtual environment with all of `FROM_PYPI`."""
-FROM_DEBIAN = "curl nginx-light nodejs npm python3-venv redis-server"
+FROM_DEBIAN = "curl nginx-light nodejs npm redis-server"
 FROM_PYPI = "celery[redis] django fastapi gunicorn huey redis rq uvicorn"
 FROM_NPM = "express"
 INSTALL = f"""set -ef
@@ -36,8 +37,9 @@ def with_programs(release: str, image: Path) -> Path:
     """Return the layers of `image`, and above them one with the programs."""
     base = base_image(release)
     # nefia's package adds to /etc/passwd too, so this layer has to be made above it.
-    package = package_layer(release, base)
-    programs = cached_layer(package, "programs", INSTALL.encode(), _install, below=base)
+    package = package_layer(base)
+    recipe = f"{INSTALL}{python.installation().name}".encode()
+    programs = cached_layer(package, "programs", recipe, _install, below=base)
     return Path(f"{programs}:{image}")
 
 
@@ -45,4 +47,5 @@ def _install(root: Path) -> None:
     resolver, _, certificates = NETWORK
     shutil.copy(resolver, root / "etc/resolv.conf")
     shutil.copy(certificates, root / "root/ca.pem")
+    python.add_python(root)
     run_in(root, INSTALL)

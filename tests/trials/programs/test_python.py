@@ -19,7 +19,7 @@ from tests import ROOT
 from tests.lab import faults
 from tests.lab.procedures import PUSH
 from tests.manual.pages import blocks, commands, program
-from tests.packaged import BUILD_TOOL, lock_for
+from tests.packaged import BUILD_TOOL, LOCK
 from tests.trials.programs.steps import set_services
 from tests.waiting import LIMIT_SECONDS, at_leisure
 
@@ -39,11 +39,9 @@ pytestmark = pytest.mark.timeout(2 * PIP_SECONDS)
 def machines(site, tmp_path_factory):
     """Each machine has a clone in root's home, and pip finds what it needs in a directory."""
     wheels = tmp_path_factory.mktemp("pip") / "wheels"
-    version = site.machines[0].type("python3 --version").split()[1]
-    lock = lock_for(version, wheels.parent)
     download = [sys.executable, "-m", "pip", "download", "--quiet", "--dest", wheels]
-    download += ["--python-version", version, "--only-binary", ":all:"]
-    subprocess.run([*download, "--no-deps", "--requirement", lock], check=True)
+    download += ["--only-binary", ":all:"]
+    subprocess.run([*download, "--no-deps", "--requirement", LOCK], check=True)
     subprocess.run([*download, BUILD_TOOL, "pytest"], check=True)
     for machine in site.machines:
         shutil.copytree(wheels, machine.root / "var/cache/wheels", dirs_exist_ok=True)

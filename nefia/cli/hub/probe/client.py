@@ -21,7 +21,6 @@ from pathlib import Path
 from attrs import field, frozen
 
 from nefia.base.container import is_container
-from nefia.base.linux import enter_network, unshare_network
 from nefia.base.program_output import cause_of_failure
 from nefia.base.text import parse_address
 from nefia.cli.node_client import poll_until
@@ -66,8 +65,8 @@ def _new_namespace() -> Iterator[None]:
         try:
             before = os.open(OWN_NAMESPACE, os.O_RDONLY | os.O_CLOEXEC)
             stack.callback(os.close, before)
-            enter_network(before)  # This shows that the way back is allowed too.
-            unshare_network()
+            os.setns(before, os.CLONE_NEWNET)  # This shows that the way back is allowed too.
+            os.unshare(os.CLONE_NEWNET)
         except OSError as error:
             if is_container():
                 raise CannotTest(
@@ -78,7 +77,7 @@ def _new_namespace() -> Iterator[None]:
                 f"No network namespace can be made: {error.strerror}. That takes root, and in a "
                 "container CAP_SYS_ADMIN."
             ) from None
-        stack.callback(enter_network, before)
+        stack.callback(os.setns, before, os.CLONE_NEWNET)
         yield
 
 

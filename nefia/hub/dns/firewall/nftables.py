@@ -33,7 +33,7 @@ _IP_HEADERS = {4: "ip", 6: "ip6"}
 def passage(listing: str, base: str, query: Query) -> Passage:
     try:
         return _passage(json.loads(listing)["nftables"], base, query)
-    except (LookupError, ValueError, TypeError):
+    except LookupError, ValueError, TypeError:
         return Passage.UNKNOWN
 
 
@@ -154,7 +154,7 @@ def _is(value: Value, element: Any) -> Match:
         case _, {"elem": {"val": inner}}:
             return _is(value, inner)
         case list(parts), {"concat": others}:
-            return path.all_of(map(_is, parts, others))
+            return path.all_of(map(_is, parts, others, strict=False))
         case set(names), str() if element.endswith("*"):
             return any(str(each).startswith(element[:-1]) for each in names)
         case set(names), str() | int():
