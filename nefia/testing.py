@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import threading
-from typing import Any, TypeVar
+from typing import Any
 
 from nefia.admin.actions import kv as actions
 from nefia.admin.attempts import SlotAttempts
@@ -25,8 +25,6 @@ from nefia.state.machine import Machine
 from nefia.state.records import KvOutcome, unless_refused
 
 __all__ = ["Store"]
-
-R = TypeVar("R")
 
 
 class Store:
@@ -51,7 +49,7 @@ class Store:
         with self._lock:
             self.term += 1
 
-    def _ask(
+    def _ask[R](
         self, request: Request[R], request_id: str | None, consistency: Consistency | None
     ) -> R:
         with self._lock, SlotAttempts(request, request_id) as attempts:

@@ -58,7 +58,7 @@ def find(*paths: str) -> Any:
     for path in paths[:-1]:
         try:
             return pkgutil.resolve_name(path)
-        except (ImportError, AttributeError):
+        except ImportError, AttributeError:
             continue
     return pkgutil.resolve_name(paths[-1])
 
@@ -295,7 +295,7 @@ def _until(condition: Callable[[], object]) -> None:
         try:
             if condition():
                 return
-        except (nefia.NefiaError, OSError):
+        except nefia.NefiaError, OSError:
             pass
         time.sleep(0.05)
     raise TimeoutError(f"the daemons were not ready within {PATIENCE_SECONDS:g} s")

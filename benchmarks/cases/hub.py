@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import httpx2
 
@@ -27,8 +27,6 @@ PATIENCE_SECONDS = 900
 HTTP = "127.0.0.1:9780"
 STATE_LIMIT_MIB = 224
 """The default limit of a machine with 1 GB. It grows with the scale."""
-
-T = TypeVar("T")
 
 
 class Hub(Opened):
@@ -72,7 +70,7 @@ class Hub(Opened):
         self._csrf = re.findall(r'name="csrf" value="(.*?)"', home)[0]
         self._pids = [self.node.pid, portal_pid(self.node)]
 
-    def on_its_machine(self, call: Callable[[], T]) -> T:
+    def on_its_machine[T](self, call: Callable[[], T]) -> T:
         """Call in the thread that is in the hub's network namespace."""
         return self._thread.submit(call).result()
 

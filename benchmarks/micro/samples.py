@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from nefia.raft.entries import Entry
 from nefia.state.codec import batch_of, encode_change
 from nefia.state.commands import Change, NewTask, PushTasks
-
-T = TypeVar("T")
 
 PAYLOAD = b'"' + b"x" * 254 + b'"'
 BATCHES = (1, 64, 256)
@@ -19,9 +17,9 @@ BATCHES = (1, 64, 256)
 class Benchmark(Protocol):
     """The part of pytest-benchmark's fixture that these tests use."""
 
-    def __call__(self, function: Callable[..., T], *args: Any) -> T: ...
+    def __call__[T](self, function: Callable[..., T], *args: Any) -> T: ...
 
-    def pedantic(
+    def pedantic[T](
         self,
         target: Callable[..., T],
         *,

@@ -89,5 +89,5 @@ class LineCluster(Servers):
             with socket.create_connection((HOST, port), timeout=STATUS_SECONDS) as connection:
                 connection.sendall(b"status\n")
                 return dict(json.loads(connection.makefile("rb").readline()))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return {}

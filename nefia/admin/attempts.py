@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from msgspec.structs import replace
 
@@ -32,8 +32,6 @@ from nefia.base.errors import (
     OutcomeUnknown,
     ShuttingDown,
 )
-
-R = TypeVar("R")
 
 FIRST_PAUSE_SECONDS = 0.005
 RETRY_SECONDS = 0.2
@@ -60,7 +58,7 @@ def pauses(longest: float) -> Iterator[float]:
         pause = min(1.5 * pause, longest)
 
 
-class Attempts(Generic[R]):
+class Attempts[R]:
     """The attempts at one request, or at a command's step if `request` is None.
 
     Suppose that the first attempt times out, and the last finds no leader. The last has changed
@@ -164,7 +162,7 @@ SLOTS = IdleSlots()
 os.register_at_fork(after_in_child=SLOTS.retire_all)
 
 
-class SlotAttempts(Attempts[R]):
+class SlotAttempts[R](Attempts[R]):
     """The attempts at one push, or at one call to the store, as a context manager.
 
     A write gets a request id and a slot, unless its caller has chosen an id. The slot's next write

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Any, Generic, Self, TypedDict, TypeVar, Unpack
+from typing import Any, Self, TypedDict, Unpack
 
 from nefia.admin import GRANT_HINT, MAX_LINE_BYTES, SERVICE_SOCKET_NAME, WORKER_SOCKET_NAME
 from nefia.api.action import Request, declarations
@@ -40,7 +40,6 @@ ABANDON_SECONDS = 0.1
 """How often a waiting call asks whether it is abandoned."""
 FROZEN_HINT = "the daemon may be frozen: read its log, and run nefia status on another node"
 
-R = TypeVar("R")
 
 _is_abandoned: ContextVar[Callable[[], bool] | None] = ContextVar("is_abandoned", default=None)
 
@@ -77,7 +76,7 @@ class CallOptions(TypedDict, total=False):
 
 
 @dataclass(frozen=True)
-class Answer(Generic[R]):
+class Answer[R]:
     result: R
     json: dict[str, Any]
     """The result as the daemon has sent it, with the keys that this version does not know."""
@@ -139,11 +138,11 @@ class AdminClient:
     def close(self) -> None:
         self._socket.close()
 
-    def ask(self, request: Request[R], /, **options: Unpack[CallOptions]) -> R:
+    def ask[R](self, request: Request[R], /, **options: Unpack[CallOptions]) -> R:
         """Return the result of a request. It raises what `call` does, and Undecodable."""
         return self.answer(request, **options).result
 
-    def answer(self, request: Request[R], /, **options: Unpack[CallOptions]) -> Answer[R]:
+    def answer[R](self, request: Request[R], /, **options: Unpack[CallOptions]) -> Answer[R]:
         """Like `ask`, but keep the daemon's JSON too."""
         timeout = options.pop("timeout", None)
         given = request.params() | {name: value for name, value in options.items() if value}
@@ -188,7 +187,7 @@ class AdminClient:
                     yield answer
                 elif seq in (self._seq, None):
                     raise NefiaError.from_json(answer.get("error") or {})
-        except (OSError, EOFError, ValueError):
+        except OSError, EOFError, ValueError:
             raise self._connection_lost() from None
 
     def _connection_lost(self) -> NoDaemon:

@@ -19,7 +19,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Self, TypeVar
+from typing import Self
 
 from msgspec.structs import replace
 
@@ -46,8 +46,6 @@ from nefia.base.errors import (
     UnknownAction,
 )
 from nefia.base.text import format_duration
-
-T = TypeVar("T")
 
 WAIT_SECONDS = 20.0
 """How long one claim waits for a task."""
@@ -180,7 +178,7 @@ class Courier:
         asked_at = boot_time()
         try:
             answer = self._exchanged(request)
-        except (Conflict, LeaseLost):  # This machine was set back, or the answer was lost for long.
+        except Conflict, LeaseLost:  # This machine was set back, or the answer was lost for long.
             self._slot = new_request_id()
             return False
         self._can_exchange = True
@@ -196,7 +194,7 @@ class Courier:
                 raise
         return self._claimed(replace(request, in_order=False))
 
-    def _claimed(self, claim: api.Claim[T]) -> T:
+    def _claimed[T](self, claim: api.Claim[T]) -> T:
         ask = partial(self._client._change, claim, new_request_id(), claim.wait_ms / 1000)
         return self._retry(ask, lambda: not self._is_stopping())
 
@@ -228,7 +226,7 @@ class Courier:
         with self._lock:
             return self._tasks.has_lease(boot_time())
 
-    def _retry(self, ask: Callable[[], T], go_on: Callable[[], bool]) -> T:
+    def _retry[T](self, ask: Callable[[], T], go_on: Callable[[], bool]) -> T:
         """Ask until there is an outcome, or `go_on` returns False."""
         pause = pauses(PAUSE_SECONDS)
         while True:
@@ -358,7 +356,7 @@ def _reports(finished: Sequence[Held]) -> tuple[api.Report, ...]:
     return tuple([held.outcome.report for held in finished if held.outcome])
 
 
-def _logging_errors(ask: Callable[[T], None], argument: T) -> None:
+def _logging_errors[T](ask: Callable[[T], None], argument: T) -> None:
     """What has failed is due again after a pause. The thread must live on for the next tasks."""
     try:
         ask(argument)

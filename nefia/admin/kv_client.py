@@ -9,7 +9,7 @@ import os
 from collections.abc import Iterator, Mapping
 from functools import lru_cache
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from nefia.admin import GRANT_HINT, SOCKET_VARIABLE
 from nefia.admin.state_dir import is_denied
@@ -19,8 +19,6 @@ from nefia.api.kv import KeyValue as KeyValue
 from nefia.api.values import LONG_PAGE_RECORDS
 from nefia.base.errors import InvalidArgument, NotFound, Permission
 from nefia.guard import OWN_SOCKET, OWN_WORKER_SOCKET, STATE_DIR, TERM
-
-R = TypeVar("R")
 
 MAX_TERM_DIGITS = 19
 
@@ -34,7 +32,7 @@ class Ask(Protocol):
     A write without a `request_id` gets one (`attempts.SlotAttempts`).
     """
 
-    def __call__(
+    def __call__[R](
         self, request: Request[R], request_id: str | None, consistency: Consistency | None
     ) -> R: ...
 

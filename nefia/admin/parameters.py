@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Mapping
 from difflib import get_close_matches
 from functools import cache, lru_cache
 from types import NoneType, UnionType
-from typing import Annotated, Any, TypeAlias, TypeVar, Union, get_args, get_origin
+from typing import Annotated, Any, TypeAlias, Union, get_args, get_origin
 
 import msgspec
 from msgspec import Meta, defstruct, inspect
@@ -37,8 +37,6 @@ MAX_SHOWN_CHARACTERS = 60
 """How much of a wrong value or unknown name an error message repeats."""
 
 MAX_SEQ_CHARACTERS = 256
-
-P = TypeVar("P", bound=Params)
 
 
 def _plain(value: msgspec.Raw | msgspec.Struct) -> Any:
@@ -155,7 +153,7 @@ def _types_of(kind: type[Params]) -> dict[str, Any]:
     return {each.name: each.type for each in fields(kind)}
 
 
-def checked(kind: type[P], raw: Mapping[str, object]) -> P:
+def checked[P: Params](kind: type[P], raw: Mapping[str, object]) -> P:
     """Convert a JSON object, or raise InvalidArgument with the first thing that is wrong."""
     known = parameters_of(kind)
     values = {}

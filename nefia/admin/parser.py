@@ -79,7 +79,7 @@ def _seq_in(line: bytes) -> Seq:
     try:
         raw = json.loads(line)
         return _seq_of(raw) if isinstance(raw, dict) else None
-    except (ValueError, RecursionError, InvalidArgument):
+    except ValueError, RecursionError, InvalidArgument:
         return None
 
 
@@ -91,7 +91,7 @@ def _seq_alone(line: bytes) -> Seq:
     """Find the `seq` of a line that is too costly to decode, by skipping all other values."""
     try:
         return msgspec.json.decode(line, type=_OnlySeq).seq
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
         return None
 
 

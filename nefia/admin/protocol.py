@@ -86,7 +86,7 @@ class BadLine:
     error: NefiaError
 
 
-Stream: TypeAlias = AsyncGenerator[list[dict[str, object]], None]
+Stream: TypeAlias = AsyncGenerator[list[dict[str, object]]]
 """Batches of events. The generator raises NefiaError to end the stream with an error."""
 
 Handler: TypeAlias = Callable[[AdminRequest, Reply], Callable[[], Awaitable[None]] | Stream | None]
@@ -221,7 +221,7 @@ _careful_decoder = json.JSONDecoder(parse_float=_finite, parse_constant=_refuse_
 def decode_object(line: bytes) -> dict[str, object]:
     try:
         raw = _decode(line)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
         raw = _decode_carefully(line)
     if brackets(line) > MAX_NESTING and nesting(line) > MAX_NESTING:
         raise _too_deep()

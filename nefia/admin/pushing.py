@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 from msgspec.structs import replace
 
@@ -40,7 +40,6 @@ BATCH_NUMBER_CHARACTERS = 13
 """The room that a request id must leave for the numbers of a batch and its part."""
 PAYLOAD_LEVELS = MAX_NESTING - LEVELS_ABOVE_JSON
 
-T = TypeVar("T")
 Send: TypeAlias = Callable[[QueuePushMany, str], PushedMany]
 """Pushes a batch under a request id, with retries."""
 
@@ -109,7 +108,7 @@ def _require_size(name: str, text: bytes, most: int) -> None:
         raise TooLarge(f"{name} has {len(text)} bytes; at most {most} are allowed")
 
 
-def _numbered(name: str, values: Iterable[T]) -> Iterator[tuple[int, T]]:
+def _numbered[T](name: str, values: Iterable[T]) -> Iterator[tuple[int, T]]:
     """Refuse one value in place of many. Its characters or keys would each become a task."""
     if isinstance(values, str | bytes | Mapping) or not isinstance(values, Iterable):
         raise InvalidArgument(

@@ -8,7 +8,7 @@ result are shown, so one that can quote a program must be hidden here by name.
 
 from __future__ import annotations
 
-from typing import TypeVar, cast
+from typing import cast
 
 from msgspec.structs import replace
 
@@ -21,11 +21,8 @@ from nefia.api.public import HIDDEN, in_words, public, public_data, whole
 from nefia.api.services import ServiceDetail, ServiceStatus
 from nefia.api.status import Status
 
-T = TypeVar("T")
-F = TypeVar("F", bound=Fitness)
 
-
-def redacted(result: T) -> T:
+def redacted[T](result: T) -> T:
     """Return an action's result without the texts that may quote a program."""
     found: object = result
     if isinstance(result, Status):
@@ -73,7 +70,7 @@ def _detail(detail: ServiceDetail) -> ServiceDetail:
     return replace(detail, failure=failure, error=error, remarks=remarks).with_remarks()
 
 
-def _fitness(fitness: F) -> F:
+def _fitness[F: Fitness](fitness: F) -> F:
     if fitness.cause is None:
         return replace(fitness, unfit_because=fitness.unfit_because and HIDDEN)
     cause = public(fitness.cause)

@@ -382,7 +382,7 @@ class _Connection:
                 if len(data) == READ_CHUNK_BYTES:  # Even buffering this much takes time.
                     await self._clients.lines.spend(CHUNK_COST_BYTES)
                 await self._dispatch_all(self._lines.feed(data))
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
+        except trio.BrokenResourceError, trio.ClosedResourceError:
             # A Unix socket is reset only if the other end closed it with unread data.
             await self._disconnect_fairly(unread=True)
             return
@@ -631,7 +631,7 @@ class _Connection:
             with trio.move_on_after(SEND_TIMEOUT_SECONDS) as timeout:
                 try:
                     await self._stream.send_all(chunk)
-                except (trio.BrokenResourceError, trio.ClosedResourceError):
+                except trio.BrokenResourceError, trio.ClosedResourceError:
                     await self._disconnect_fairly()
                     return False
             if timeout.cancelled_caught:

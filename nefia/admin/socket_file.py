@@ -85,7 +85,7 @@ def remove_stale(path: Path) -> None:
         probe.setblocking(False)
         try:
             probe.connect(os.fspath(path))
-        except (ConnectionRefusedError, FileNotFoundError):
+        except ConnectionRefusedError, FileNotFoundError:
             _remove(path, found)
             return
         except BlockingIOError:

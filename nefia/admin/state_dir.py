@@ -121,7 +121,7 @@ def _without_comments(path: Path) -> str | None:
         with path.open("rb") as file:
             content = file.read(MAX_SEARCHED_BYTES)
         lines = decode_text(content).splitlines()
-    except (OSError, NotText):
+    except OSError, NotText:
         return None
     if len(content) == MAX_SEARCHED_BYTES:
         return None

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack
 from itertools import repeat
 from pathlib import Path
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 from nefia.admin.attempts import (
     RETRY_SECONDS,
@@ -56,7 +56,6 @@ QUIET_SECONDS = 1.0
 ROOM_SECONDS = 60.0
 """How much longer than its timeout `push_many` waits for room: a result stays for this long."""
 
-R = TypeVar("R")
 
 _log = logging.getLogger("nefia.client")
 _awaited: set[str] = set()
@@ -333,15 +332,15 @@ class Client:
             yield from page.sessions
             cursor = page.cursor
 
-    def _change(self, request: Request[R], request_id: str | None, wait: float = 0) -> R:
+    def _change[R](self, request: Request[R], request_id: str | None, wait: float = 0) -> R:
         return self._retried(request, request_id or new_request_id(), wait)
 
-    def _in_slot(self, attempts: SlotAttempts[R], room_seconds: float = 0) -> R:
+    def _in_slot[R](self, attempts: SlotAttempts[R], room_seconds: float = 0) -> R:
         path = os.fspath(self.socket)
         request = attempts.request_in_slot
         return _repeated(path, request, attempts, self.timeout, room_seconds=room_seconds)
 
-    def _ask_store(
+    def _ask_store[R](
         self, request: Request[R], request_id: str | None, consistency: Consistency | None
     ) -> R:
         own = None if self._is_socket_given else socket_of_service(os.environ)
@@ -349,7 +348,7 @@ class Client:
         with SlotAttempts(request, request_id) as attempts:
             return _repeated(path, attempts.request_in_slot, attempts, self.timeout, consistency)
 
-    def _retried(self, request: Request[R], request_id: str | None = None, wait: float = 0) -> R:
+    def _retried[R](self, request: Request[R], request_id: str | None = None, wait: float = 0) -> R:
         attempts = Attempts(request, request_id)
         return _repeated(os.fspath(self.socket), request, attempts, self.timeout + wait)
 
@@ -358,7 +357,7 @@ def default_worker_name() -> str:
     return f"{os.uname().nodename}:{os.getpid()}"
 
 
-def _ask(
+def _ask[R](
     path: str,
     request: Request[R],
     seconds: float,
@@ -379,7 +378,7 @@ def _ask(
         )
 
 
-def _repeated(
+def _repeated[R](
     path: str,
     request: Request[R],
     attempts: Attempts[R],

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import Literal, Protocol, TypeAlias, TypeVar, Unpack
+from typing import Literal, Protocol, TypeAlias, Unpack
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -31,8 +31,6 @@ from nefia.api.remarks.faults import MemberUnreachable, ServiceDown, ServiceMiss
 from nefia.api.services import ServiceStatus
 from nefia.api.status import Status
 from nefia.base.errors import NefiaError
-
-R = TypeVar("R")
 
 LEADER_SECONDS = 1.0
 """How long each request for a part of the verdict may take."""
@@ -98,7 +96,7 @@ def verdict_of(
 class Daemon(Protocol):
     """A node's admin socket, on which a follower forwards a read unless that is `local`."""
 
-    def answer(self, request: Request[R], **options: Unpack[CallOptions]) -> Answer[R]: ...
+    def answer[R](self, request: Request[R], **options: Unpack[CallOptions]) -> Answer[R]: ...
 
 
 def ask_verdict(daemon: Daemon, status: Status) -> Verdict:

@@ -230,7 +230,7 @@ class Courier:
             raise InvalidArgument(f"{self._node.node_id} has no such channel")
         try:
             return channel, msgspec.json.decode(errand.message, type=Message)
-        except (ValueError, msgspec.MsgspecError):
+        except ValueError, msgspec.MsgspecError:
             raise InvalidArgument("the task holds no message") from None
 
     def warnings(self) -> Iterator[AlertChannelFails | AlertRefused]:

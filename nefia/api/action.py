@@ -11,7 +11,7 @@ import pkgutil
 from enum import Enum
 from functools import cache
 from importlib import import_module
-from typing import Annotated, Any, ClassVar, Generic, Literal, Self, TypeAlias, TypeVar, get_args
+from typing import Annotated, Any, ClassVar, Literal, Self, TypeAlias, get_args
 
 import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType
@@ -20,8 +20,6 @@ import nefia.api.hub
 from nefia.api.fields import derived_from
 from nefia.api.values import MAX_REQUEST_ID_CHARACTERS, to_plain
 from nefia.base.errors import InvalidArgument, Undecodable
-
-R = TypeVar("R")
 
 Consistency: TypeAlias = Literal["linearizable", "local"]
 
@@ -62,7 +60,7 @@ class ChangeOptions(Params):
     """Let a follower forward the request to the leader."""
 
 
-class Request(Params, Generic[R]):
+class Request[R](Params):
     """A request whose result is an `R`. An action is a subclass of one of the four below."""
 
     action: ClassVar[str]
@@ -123,7 +121,7 @@ class Request(Params, Generic[R]):
             ) from None
 
 
-class Local(Request[R]):
+class Local[R](Request[R]):
     """An action that this node answers, whether it leads or not."""
 
     access = Access.NODE
@@ -137,18 +135,18 @@ class ReadResult(Struct, kw_only=True):
     """Present if this node has read its own state, which may be stale."""
 
 
-class Read(Request[R]):
+class Read[R](Request[R]):
     access = Access.READ
     options = ReadOptions
     reads_only = True
 
 
-class Change(Request[R]):
+class Change[R](Request[R]):
     access = Access.CHANGE
     options = ChangeOptions
 
 
-class MemberChange(Change[R]):
+class MemberChange[R](Change[R]):
     access = Access.MEMBERS
     is_slow = True
     needs_cluster = True

@@ -28,7 +28,7 @@ def public_fields(kind: type[Struct]) -> frozenset[str]:
     return frozenset(each.name for each in structs.fields(kind) if _PUBLIC in get_args(each.type))
 
 
-def always_sent(default: T) -> T:
+def always_sent[T](default: T) -> T:
     """Declare a default for a field that is encoded even if its struct has `omit_defaults`.
 
     Such a field needs a default only because older daemons do not send it. msgspec does not omit a
@@ -37,7 +37,7 @@ def always_sent(default: T) -> T:
     return field(default_factory=lambda: default)
 
 
-def derived_from(base: type[T]) -> Iterator[type[T]]:
+def derived_from[T](base: type[T]) -> Iterator[type[T]]:
     """Yield the direct and indirect subclasses that are imported, in the order of declaration."""
     for kind in base.__subclasses__():
         yield kind

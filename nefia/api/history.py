@@ -835,7 +835,7 @@ class HistoryEvent(Struct, kw_only=True):
     def happening(self) -> Happening:
         try:
             return convert(self.data, HAPPENINGS[self.code])
-        except (KeyError, ValidationError):
+        except KeyError, ValidationError:
             return Undescribed(self.kind, self.detail)
 
     @property

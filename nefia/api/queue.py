@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal, Self, TypeAlias
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
-from nefia.api.action import Change, Done, Params, R, Read, ReadResult
+from nefia.api.action import Change, Done, Params, Read, ReadResult
 from nefia.api.values import (
     DEFAULT_PAGE_RECORDS,
     MAX_CLAIM_TASKS,
@@ -365,7 +365,7 @@ def _check_slot(push: QueuePush | QueuePushMany) -> None:
         )
 
 
-class Claim(Change[R]):
+class Claim[R](Change[R]):
     worker: Name
     """The name of the worker."""
     queue: str = ""

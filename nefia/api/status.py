@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import TypeVar
 
 from msgspec import UNSET, Struct, UnsetType
 
@@ -13,8 +12,6 @@ from nefia.api.fields import always_sent
 from nefia.api.history import LastFailover
 from nefia.api.remarks import Coded, Remark
 from nefia.api.services import Flows, ServiceStatus
-
-R = TypeVar("R", bound=Remark)
 
 NOTHING_LISTENS = "nothing listens there"
 """The end of a link's `error` if the machine has refused the connection."""
@@ -284,6 +281,6 @@ class Status(Struct, kw_only=True, omit_defaults=True):
         """Return the remarks: the warnings, and then the notices."""
         return sorted(self.remarks, key=lambda each: each.level != "warning")
 
-    def find(self, kind: type[R]) -> Iterator[R]:
+    def find[R: Remark](self, kind: type[R]) -> Iterator[R]:
         """Yield the data of the conditions of one kind, even if they are ignored."""
         return filter(None, (each.read(kind) for each in (*self.faults, *self.remarks)))

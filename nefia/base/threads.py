@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 import trio
 
 from nefia.base.errors import Permission
 
-T = TypeVar("T")
 
-
-async def in_thread(
+async def in_thread[T](
     function: Callable[..., T], *arguments: object, limiter: trio.CapacityLimiter | None = None
 ) -> T:
     """Call `function`. Raises Permission in place of an OSError, which must not end the daemon."""

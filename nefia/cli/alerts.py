@@ -147,7 +147,7 @@ def offer(setup: Setup, *, may_ask: bool) -> None:
         _offer(setup, may_ask=may_ask)
     except NefiaError as error:
         note(f"\nwarning: the alerts may not work: {error.message}")
-    except (click.Abort, KeyboardInterrupt):
+    except click.Abort, KeyboardInterrupt:
         note(f"\n{LATER}")
 
 

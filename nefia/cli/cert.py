@@ -172,7 +172,7 @@ def _is_of_witness(path: Path) -> bool:
     try:
         certificates = parse_certificates(path.read_bytes())
         return untrusted(lambda: any(describe(each).is_witness for each in certificates))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 

@@ -204,7 +204,7 @@ def _mark(place: Place, token: str) -> None:
 
     try:
         directories.mark(place, token)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         raise NotFound(
             f"there is no directory {place.path}",
             hint="create or mount it, and give it to the service's user",

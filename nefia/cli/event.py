@@ -97,9 +97,9 @@ def send(
     try:
         token = "" if token_file is None else _token_for(message["host"], token_file)
         _send(json.dumps(message).encode(), urls, token, ca_file, seconds)
-    except (InvalidArgument, Permission, TooLarge):
+    except InvalidArgument, Permission, TooLarge:
         raise  # Sending the same event again would not help.
-    except (NefiaError, KeyboardInterrupt):
+    except NefiaError, KeyboardInterrupt:
         note(f"To send the same event again, add --id {event_id}.")
         raise
     show({"id": event_id}, event_id)

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, NoReturn, Unpack
 
 import click
 
@@ -46,15 +46,13 @@ _LOCAL_CHANGES = ("init", "invite", "config_push", "renew_certificate", "data_ac
 _PASSING_CHANGES = ("tunnel_probe_admit", "tunnel_probe_end")
 """The changes that their command undoes again."""
 
-T = TypeVar("T")
-
 
 def given(options: Mapping[str, Any]) -> dict[str, Any]:
     """Return the options that the user has given, so that a request has its own defaults."""
     return {name: value for name, value in options.items() if value is not None}
 
 
-def with_retries(
+def with_retries[T](
     attempt: Callable[[], T],
     seconds: float | None = None,
     *,
@@ -121,11 +119,11 @@ class Setup:
             raise NotInitialized("this node runs without a cluster, since cluster.enabled is false")
         return config
 
-    def call(self, request: Request[T], **options: Unpack[CallOptions]) -> T:
+    def call[T](self, request: Request[T], **options: Unpack[CallOptions]) -> T:
         """Like `answer`, for the result alone."""
         return self.answer(request, **options).result
 
-    def answer(self, request: Request[T], **options: Unpack[CallOptions]) -> Answer[T]:
+    def answer[T](self, request: Request[T], **options: Unpack[CallOptions]) -> Answer[T]:
         """Ask the daemon. `options` override those of the command line.
 
         A follower forwards what needs the leader, but a change of the members only with `forward`.
@@ -186,7 +184,7 @@ class Setup:
             raise InvalidConfiguration("\n".join(f"{each.code}: {each.message}" for each in found))
 
 
-def _has_changed(request: Request[T], answer: Answer[T]) -> bool:
+def _has_changed[T](request: Request[T], answer: Answer[T]) -> bool:
     """Return whether an answered request has made a change that outlasts its command."""
     if request.access is Access.NODE:
         return request.action in _LOCAL_CHANGES
@@ -365,7 +363,7 @@ class Root(Group):
             usage = _usage_error(error)
             output.show_error(usage, after_change=setup.has_changed)
             code = usage.exit_code
-        except (click.Abort, KeyboardInterrupt):
+        except click.Abort, KeyboardInterrupt:
             code = EXIT_INTERRUPTED
         except BrokenPipeError:
             # The reader of stdout has gone. Keep Python from complaining about it at exit.

@@ -65,7 +65,7 @@ def _read_or_recall(setup: Setup, kept: Path) -> GuardSettings:
     except InvalidConfiguration as mistake:
         try:
             settings = msgspec.json.decode(kept.read_bytes(), type=GuardSettings)
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             raise mistake from None
         note(f"The guard starts with its earlier settings. Fix this: {mistake.message}")
     else:

@@ -9,7 +9,7 @@ import os
 import sys
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -24,8 +24,6 @@ from nefia.cli.framework import Group, Setup, given, pass_setup, with_retries
 from nefia.cli.options import changing, if_needed_option, reading_state
 from nefia.cli.output import line, show, show_data, show_records
 
-F = TypeVar("F", bound=Callable[..., Any])
-
 
 @click.group(cls=Group)
 def kv() -> None:
@@ -36,7 +34,7 @@ def kv() -> None:
     """
 
 
-def _conditions(function: F) -> F:
+def _conditions[F: Callable[..., Any]](function: F) -> F:
     """Add the options that say when a write is refused."""
     if_version = click.option(
         "--if-version",

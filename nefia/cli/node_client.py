@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 from attrs import define
 
@@ -16,8 +16,6 @@ from nefia.api.members import Member
 from nefia.api.status import Status
 from nefia.base.errors import NefiaError
 from nefia.cli.processes import listeners_at, unix_sockets_of
-
-R = TypeVar("R")
 
 STATUS_SECONDS = 1.0
 """The timeout for asking a healthy daemon about itself."""
@@ -45,7 +43,7 @@ class NodeClient:
             self.close()
             raise
 
-    def call(self, request: Request[R], timeout: float, **options: object) -> R:
+    def call[R](self, request: Request[R], timeout: float, **options: object) -> R:
         """Return the result of a request. Raises NefiaError."""
         return request.result_of(self.ask(request.action, timeout, **request.params(), **options))
 

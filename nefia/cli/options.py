@@ -8,7 +8,7 @@ import math
 import os
 import sys
 from collections.abc import Callable
-from typing import Any, NoReturn, TypeVar, cast
+from typing import Any, NoReturn, cast
 
 import click
 
@@ -21,7 +21,6 @@ from nefia.base.text import format_duration, parse_duration
 from nefia.cli.framework import Setup, remember, remember_form
 from nefia.cli.output import next_step
 
-F = TypeVar("F", bound=Callable[..., Any])
 MAX_SHOWN_DIGITS = 40
 MAX_INPUT_BYTES = 8 * MAX_LINE_BYTES
 """The most JSON that is read from stdin. Indentation and UTF-16 make it larger than the request."""
@@ -144,7 +143,7 @@ forward_option = click.option(
 reading = timeout_option
 
 
-def reading_state(function: F) -> F:
+def reading_state[F: Callable[..., Any]](function: F) -> F:
     """Add the options of a read of the replicated state."""
     local = click.option(
         "--local",
@@ -167,7 +166,7 @@ def reading_state(function: F) -> F:
     return cast(F, timeout_option(local(offering_local)))
 
 
-def changing(function: F) -> F:
+def changing[F: Callable[..., Any]](function: F) -> F:
     """Add the options of a write."""
     request_id = click.option(
         "--request-id",
@@ -180,7 +179,7 @@ def changing(function: F) -> F:
     return request_id(timeout_option(function))
 
 
-def argument_or_option(
+def argument_or_option[F: Callable[..., Any]](
     name: str,
     meaning: str,
     *,

@@ -6,7 +6,7 @@ import shlex
 import sys
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 from msgspec.structs import replace
 
@@ -29,10 +29,7 @@ class Page(Protocol):
     def cursor(self) -> str | None: ...
 
 
-P = TypeVar("P", bound=Page)
-
-
-def show_list(
+def show_list[P: Page](
     setup: Setup,
     request: Read[P],
     name: str,
@@ -78,7 +75,7 @@ def show_list(
     write_data(f'\n], "cursor": {json_line(page.result.cursor)}}}')
 
 
-def all_pages(setup: Setup, request: Read[P], **options: Any) -> Answer[P]:
+def all_pages[P: Page](setup: Setup, request: Read[P], **options: Any) -> Answer[P]:
     """Return one answer with the records of all pages."""
     whole: dict[str, Any] = {}
     while True:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-from typing import TypeVar
 
 from nefia.admin.attempts import DECISIVE, TRANSIENT
 from nefia.admin.client import Answer, new_request_id
@@ -12,10 +11,8 @@ from nefia.base.errors import OutcomeUnknown
 from nefia.cli.framework import Setup, with_retries
 from nefia.cli.output import note
 
-T = TypeVar("T")
 
-
-def through_failover(setup: Setup, request: Change[T], request_id: str = "") -> Answer[T]:
+def through_failover[T](setup: Setup, request: Change[T], request_id: str = "") -> Answer[T]:
     """Repeat a change for `--timeout`, or 30 s. It keeps its request id, so it happens once."""
     request_id = request_id or setup.request_id or new_request_id()
     must_explain = sys.stderr.isatty()

@@ -80,7 +80,7 @@ def read_channels(path: Path) -> Channels | None:
         return None
     except (OSError, UnusableFile) as error:
         raise InvalidConfiguration(f"{path} {why_unusable(error)}") from None
-    except (ValueError, msgspec.MsgspecError, RecursionError):  # The error might quote a URL.
+    except ValueError, msgspec.MsgspecError, RecursionError:  # The error might quote a URL.
         raise InvalidConfiguration(
             f"{path} is corrupt",
             hint="run nefia config push on another server, or delete the file and run nefia "

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import TypeVar
 
 from nefia.base.env_file import parse_env_file, read_env_file
 from nefia.base.search_path import SearchPath
@@ -12,10 +11,8 @@ from nefia.base.secret_files import UnusableFile
 from nefia.config.schema.service_base import SET_BY_NEFIA, ServiceBase
 from nefia.config.variables import unexpanded
 
-S = TypeVar("S", bound=ServiceBase)
 
-
-def with_env_file(service: S, pushed: Mapping[str, bytes] | None = None) -> S:
+def with_env_file[S: ServiceBase](service: S, pushed: Mapping[str, bytes] | None = None) -> S:
     """Return the service with the variables of its `env_file` in its `env`, whose own ones win.
 
     `pushed` has the contents, by path, of files that are about to replace those on the disk.
@@ -35,7 +32,7 @@ def with_env_file(service: S, pushed: Mapping[str, bytes] | None = None) -> S:
     return service.with_file_variables(found)
 
 
-def with_usable_env_file(service: S) -> S:
+def with_usable_env_file[S: ServiceBase](service: S) -> S:
     """Like `with_env_file`, but ignore a faulty file. `missing_programs` reports it."""
     with suppress(UnusableFile):
         return with_env_file(service)

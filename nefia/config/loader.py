@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from attrs import evolve
 
@@ -30,8 +30,6 @@ if TYPE_CHECKING:
     from nefia.config.parsing.reader import Values
     from nefia.config.schema.services import ServiceConfig
     from nefia.config.validation.findings import Check
-
-T = TypeVar("T")
 
 
 def load(
@@ -139,7 +137,7 @@ def _services(sections: Iterable[Values]) -> Iterator[ServiceBase]:
             yield service or ServiceBase(name=values.get("name", ""))
 
 
-def _build_section(of: type[T], values: Values) -> T | None:
+def _build_section[T](of: type[T], values: Values) -> T | None:
     """Build an `of` with its nested sections, or return None if a required key is missing."""
     arguments = dict(values)
     for name, setting in settings_of(of).items():

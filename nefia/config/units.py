@@ -60,7 +60,7 @@ def show(pattern: str, *names: str) -> list[Shown]:
     argv = ("systemctl", "show", "--all", f"--property={','.join(names)}", "--", pattern)
     try:
         done = subprocess.run(argv, capture_output=True, timeout=ASK_SECONDS, check=True)
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return []
     return parse_shown(os.fsdecode(done.stdout), names)
 

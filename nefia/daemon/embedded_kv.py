@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextvars import ContextVar
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 
@@ -16,8 +16,6 @@ from nefia.api.action import Request
 from nefia.api.kv import KeyValue
 from nefia.base.errors import NefiaError, NotFound
 from nefia.services.interface import Tenure
-
-R = TypeVar("R")
 
 _term_of_serve: ContextVar[int | None] = ContextVar("term_of_serve", default=None)
 
@@ -107,10 +105,10 @@ class EmbeddedKv:
             return _term_of_serve.get()
         return term_of_write(term, fenced, {})
 
-    async def _read(self, request: Request[R], local: bool) -> R:
+    async def _read[R](self, request: Request[R], local: bool) -> R:
         return await self._retried(request, None, consistency="local" if local else "linearizable")
 
-    async def _retried(self, request: Request[R], request_id: str | None, **options: str) -> R:
+    async def _retried[R](self, request: Request[R], request_id: str | None, **options: str) -> R:
         """Repeat a request through a failover, as `nefia.Client` does."""
         deadline = trio.current_time() + DEFAULT_TIMEOUT_SECONDS
         pause = pauses(RETRY_SECONDS)

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any, Generic, TypeVar, cast, overload
+from typing import Any, cast, overload
 
 import trio
 
@@ -42,9 +42,7 @@ from nefia.state.commands import ApplicationCommand, validate
 from nefia.state.machine import Machine
 from nefia.state.records import ApplicationOutcome, unless_refused
 
-M = TypeVar("M", bound=StateMachine | None)
 """The type of the program's state machine, or None if it has none."""
-S = TypeVar("S", bound=StateMachine)
 
 _OVER = "this node has stopped or failed"
 
@@ -58,7 +56,7 @@ def load_config(path: str | os.PathLike[str], *, state_dir: str | None = None) -
     return configuration.load(Path(path), state_dir=state_dir, environ=os.environ, is_root=is_root)
 
 
-class EmbeddedNode(Generic[M]):
+class EmbeddedNode[M: StateMachine | None]:
     """The node that `open_node` yields. Use it only from tasks of the same event loop."""
 
     def __init__(self, name: str) -> None:
@@ -164,11 +162,11 @@ class EmbeddedNode(Generic[M]):
             scope.cancel()
 
 
-ServeNode = Callable[[EmbeddedNode[M], Tenure], Awaitable[None]]
+type ServeNode[M: StateMachine | None] = Callable[[EmbeddedNode[M], Tenure], Awaitable[None]]
 
 
 @overload
-def open_node(
+def open_node[S: StateMachine](
     config: Config, *, machine: Callable[[], S], serve: ServeNode[S] | None = None
 ) -> AbstractAsyncContextManager[EmbeddedNode[S]]: ...
 
@@ -231,7 +229,7 @@ async def open_node(
         raise failure
 
 
-async def _run(
+async def _run[M: StateMachine | None](
     daemon: Daemon,
     node: EmbeddedNode[M],
     task_status: trio.TaskStatus[trio.CancelScope] = trio.TASK_STATUS_IGNORED,

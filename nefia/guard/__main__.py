@@ -76,7 +76,7 @@ def main(arguments: Sequence[str]) -> int:
         connection = _connection(given.get("--connection"))
         services = _services(given.get("--services"))
         assert not rest
-    except (getopt.GetoptError, KeyError, ValueError, AssertionError):
+    except getopt.GetoptError, KeyError, ValueError, AssertionError:
         sys.stderr.write(__doc__)
         return EXIT_USAGE
     notify = os.environ.get("NOTIFY_SOCKET", "")

@@ -107,7 +107,7 @@ async def diversions(packets: Sequence[Packet], run: Execute) -> dict[Packet, st
                 text = await run(listing, "")
                 parse = _from_nft if listing[0] == "nft" else _from_iptables
                 chains = await trio.to_thread.run_sync(parse, text, abandon_on_cancel=True)
-            except (OSError, ValueError, LookupError, TypeError, AttributeError):
+            except OSError, ValueError, LookupError, TypeError, AttributeError:
                 continue  # Another program's rules, in whatever form, must not stop the daemon.
             command = " ".join(word for word in listing if not word.startswith("--"))
             for packet in (each for each in packets if each.ip.version == version):

@@ -10,7 +10,6 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from itertools import batched
-from typing import TypeVar
 
 import structlog
 import trio
@@ -47,7 +46,6 @@ THREAD_SECONDS = 10.0
 FILES_AT_ONCE = 500
 MAX_THREADS = 2
 
-T = TypeVar("T")
 
 _log = structlog.get_logger()
 
@@ -139,7 +137,7 @@ class Hubs:
                 found.append(self._directories.get(name, empty))
         return found
 
-    async def in_thread(self, work: Callable[[], T]) -> T:
+    async def in_thread[T](self, work: Callable[[], T]) -> T:
         clock = self.node.history.clock
         with clock.deadline_scope(clock.now() + THREAD_SECONDS):
             return await trio.to_thread.run_sync(

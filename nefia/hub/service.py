@@ -18,7 +18,6 @@ from contextlib import closing, suppress
 from functools import partial
 from heapq import nlargest
 from operator import attrgetter
-from typing import TypeVar
 
 import structlog
 import trio
@@ -115,7 +114,6 @@ NEARLY_FULL = 0.8
 LIVE_KEYS = ("endpoint", "gateway", "nat", "nat_source", "replicate_connections")
 """The keys that a reload changes while the tunnel runs."""
 
-T = TypeVar("T")
 
 _log = structlog.get_logger("nefia.services")
 
@@ -779,7 +777,7 @@ class Tunnel:
 
     # Errors and status.
 
-    async def _with_timeout(self, do: Callable[[], Awaitable[T]]) -> T:
+    async def _with_timeout[T](self, do: Callable[[], Awaitable[T]]) -> T:
         """Await `do` with a time limit. Raises TimeoutError, which is an OSError."""
         with self._clock.deadline_scope(self._clock.now() + COMMAND_TIMEOUT_SECONDS):
             return await do()

@@ -57,7 +57,7 @@ def allow_writes_only_in(directories: Iterable[str]) -> None:
     for directory in directories:
         try:
             opened = os.open(directory, os.O_PATH | os.O_DIRECTORY)
-        except (FileNotFoundError, PermissionError):
+        except FileNotFoundError, PermissionError:
             continue
         rule = struct.pack("=Qi", rights, opened)
         checked(_libc.syscall(_SYS_ADD_RULE, ruleset, _RULE_PATH_BENEATH, rule, 0))

@@ -68,7 +68,7 @@ def in_userspace(name: str) -> Identity | None:
         connection.settimeout(ANSWER_SECONDS)
         try:
             connection.connect(f"{SOCKETS}/{name}.sock")
-        except (FileNotFoundError, ConnectionRefusedError):
+        except FileNotFoundError, ConnectionRefusedError:
             return None
         connection.sendall(b"get=1\n\n")
         with connection.makefile("rb") as answer:

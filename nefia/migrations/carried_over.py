@@ -63,11 +63,11 @@ def read(config: Config) -> Record:
     has_data = os.path.exists(config.data_dir / LOG_NAME)
     try:
         return msgspec.json.decode((config.state_dir / FILE_NAME).read_bytes(), type=Record)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None if has_data else {}
     except PermissionError:
         return {}  # This user does not run the daemon, and so starts no service.
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None
 
 

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from functools import cache
 from string import Formatter
-from typing import Annotated, Literal, TypeVar
+from typing import Annotated, Literal
 
 import msgspec
 from msgspec.structs import replace
@@ -24,8 +24,6 @@ from nefia.api.history import HAPPENINGS, Failover, Happening, Undescribed
 from nefia.api.remarks import Cause, causes
 from nefia.api.remarks.worded import Worded
 from nefia.base.text import parse_duration, parse_size
-
-W = TypeVar("W", bound=Worded)
 
 _RELEASED: dict[type[Worded], tuple[str, ...]] = {
     causes.Unrecognized: (),
@@ -120,13 +118,13 @@ def _read_unfitness(text: str) -> Cause:
 def _read_failover(to: str, detail: str) -> Failover:
     try:
         stored = msgspec.json.decode(detail, type=_StoredFailover)
-    except (msgspec.MsgspecError, RecursionError):
+    except msgspec.MsgspecError, RecursionError:
         stored = _StoredFailover(old="", cause=detail)
     found = tuple(map(read_cause, stored.cause.split(", then ", 1)))
     return Failover(stored.old, to, found, stored.downtime_ms, _items(stored.down))
 
 
-def _read(kinds: Iterable[type[W]], text: str) -> W | None:
+def _read[W: Worded](kinds: Iterable[type[W]], text: str) -> W | None:
     """Parse `text` as the first of `kinds` whose template fits it."""
     if len(text) > _MAX_CHARACTERS:
         return None

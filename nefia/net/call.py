@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from typing import Any, Generic, Literal, TypeAlias, TypeVar
+from typing import Any, Literal
 
 import msgspec
 from attrs import frozen
@@ -23,16 +23,13 @@ from nefia.state.codec import Codec, Malformed
 MAX_ERROR_BYTES = 256 * 1024
 MAX_ERROR_LEVELS = 16
 
-T = TypeVar("T")
-Q = TypeVar("Q")
-A = TypeVar("A")
 
-Reply: TypeAlias = Callable[[T | NefiaError], None]
+type Reply[T] = Callable[[T | NefiaError], None]
 """Takes the answer to a call, or its error. It is called once."""
 
 
 @frozen
-class Form(Generic[T]):
+class Form[T]:
     """The encoding of a value that is not a class for `Codec`. `decode` raises Malformed."""
 
     encode: Callable[[T], bytes]
@@ -42,14 +39,14 @@ class Form(Generic[T]):
 RAW: Form[bytes] = Form(bytes, bytes)
 
 
-def _form_of(kind: type[T] | Form[T]) -> Form[T]:
+def _form_of[T](kind: type[T] | Form[T]) -> Form[T]:
     if isinstance(kind, Form):
         return kind
     codec = Codec({0: kind})
     return Form(lambda value: codec.encode(value)[1:], lambda data: codec.decode(b"\0" + data))
 
 
-class Call(Generic[Q, A]):
+class Call[Q, A]:
     """One thing that a member can ask of another. Nodes that are no members are always refused."""
 
     def __init__(

@@ -15,7 +15,7 @@ from typing import Any
 import trio
 
 from nefia.base.errors import NefiaError, PeerUnreachable, TooLarge
-from nefia.net.call import A, Call, Q, Reply
+from nefia.net.call import Call, Reply
 from nefia.net.callee import Callee, Handler
 from nefia.net.caller import Caller, Pending
 from nefia.net.interfaces import MeshContext
@@ -31,7 +31,7 @@ class Calls:
         self._links = links
         self._handlers = callee.handlers
 
-    def serve(self, call: Call[Q, A], handler: Callable[[str, Q], A | Awaitable[A]]) -> None:
+    def serve[Q, A](self, call: Call[Q, A], handler: Callable[[str, Q], A | Awaitable[A]]) -> None:
         """Answer `call` with `handler`, which gets the member's id and may raise NefiaError."""
 
         def handle(peer: str, request: Q, reply: Reply[A]) -> Callable[[], Awaitable[None]] | None:
@@ -47,7 +47,7 @@ class Calls:
 
         self._register(call, handle)
 
-    def serve_without_task(
+    def serve_without_task[Q, A](
         self, call: Call[Q, A], handler: Callable[[str, Q, Reply[A]], None]
     ) -> None:
         """Like `serve`, for a handler that calls back. It gets requests in their `order`."""
@@ -67,7 +67,7 @@ class Calls:
         """Return whether this node knows where to call `peer`, which `start` needs."""
         return peer in self._links
 
-    async def ask(self, peer: str, call: Call[Q, A], request: Q, seconds: float) -> A:
+    async def ask[Q, A](self, peer: str, call: Call[Q, A], request: Q, seconds: float) -> A:
         """Return the answer of `peer`, or raise its error.
 
         Raises TooLarge, Overloaded or like `dialer.reach` if the request was not sent, and
@@ -88,7 +88,7 @@ class Calls:
             raise result
         return result
 
-    def start(
+    def start[Q, A](
         self,
         peer: str,
         call: Call[Q, A],
@@ -103,7 +103,7 @@ class Calls:
         """
         return self._start(self._links[peer].caller, peer, call, request, seconds, reply, order)
 
-    async def _result(
+    async def _result[Q, A](
         self, caller: Caller, peer: str, call: Call[Q, A], request: Q, seconds: float
     ) -> A | NefiaError:
         results: list[A | NefiaError] = []
@@ -121,7 +121,7 @@ class Calls:
             cancel()
         return results.pop()
 
-    def _start(
+    def _start[Q, A](
         self,
         caller: Caller,
         peer: str,
@@ -145,14 +145,14 @@ class Calls:
         return partial(caller.cancel, pending)
 
 
-def _encoded(call: Call[Q, Any], request: Q) -> bytes:
+def _encoded[Q](call: Call[Q, Any], request: Q) -> bytes:
     data = call.request.encode(request)
     if len(data) > call.max_bytes:
         raise TooLarge(f"a request of {len(data)} bytes; at most {call.max_bytes} can be sent")
     return data
 
 
-def _decoded(peer: str, call: Call[Any, A], answer: bytes) -> A | NefiaError:
+def _decoded[A](peer: str, call: Call[Any, A], answer: bytes) -> A | NefiaError:
     try:
         if len(answer) > call.max_answer_bytes:
             raise Malformed(f"it has {len(answer)} bytes")
@@ -161,7 +161,7 @@ def _decoded(peer: str, call: Call[Any, A], answer: bytes) -> A | NefiaError:
         return call.unanswered(peer, f"a malformed one came instead: {error}")
 
 
-async def _reply_with(answer: Awaitable[A], reply: Reply[A]) -> None:
+async def _reply_with[A](answer: Awaitable[A], reply: Reply[A]) -> None:
     try:
         result = await answer
     except NefiaError as error:

@@ -12,7 +12,7 @@ import math
 import socket
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from typing import TypeAlias, TypeVar
+from typing import TypeAlias
 
 import structlog
 import trio
@@ -37,7 +37,6 @@ MAX_NAMES = 64
 
 LookUp: TypeAlias = Callable[[str], Awaitable[Sequence[str]]]
 """Returns a name's IP addresses, at least one. Raises OSError."""
-R = TypeVar("R", bound=AsyncResource)
 
 _log = structlog.get_logger("nefia.net")
 
@@ -149,7 +148,7 @@ class Resolver:
         instead = f"; using its last address, {', '.join(name.ips)}" if name.ips else ""
         return _failure_text(host, name.failure) + instead
 
-    async def listen(
+    async def listen[R: AsyncResource](
         self, host: str, listen_at: Callable[[str], Awaitable[Sequence[R]]]
     ) -> list[R]:
         """Return the listeners on all addresses of `host` that this kernel supports.

@@ -55,7 +55,7 @@ def _certificate_id(certificate: str) -> str:
     try:
         leaf = x509.load_pem_x509_certificate(certificate.encode())
         issuer = leaf.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value
-    except (ValueError, x509.ExtensionNotFound):
+    except ValueError, x509.ExtensionNotFound:
         return ""
     if issuer.key_identifier is None:
         return ""

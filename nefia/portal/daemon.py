@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 import trio
 
@@ -18,7 +18,6 @@ ANSWER_SECONDS = 15.0
 """Longer than the default `apply_timeout`, so that the daemon's own answer comes first."""
 MAX_CALLS = 16
 
-R = TypeVar("R")
 
 Exchange: TypeAlias = Callable[[dict[str, Any]], Awaitable[dict[str, Any]]]
 """Returns the daemon's answer to a request. Raises NoDaemon if nothing was sent, else EOFError."""
@@ -39,7 +38,7 @@ def over_socket(path: Path) -> Exchange:
                     if b"\n" in chunk or len(received) > MAX_LINE_BYTES:
                         break
                 return dict(json.loads(received))
-            except (trio.BrokenResourceError, ValueError):
+            except trio.BrokenResourceError, ValueError:
                 raise EOFError from None
 
     return exchange
@@ -54,7 +53,7 @@ class Daemon:
         self._exchange = exchange
         self._calls = trio.Semaphore(MAX_CALLS)
 
-    async def ask(self, request: PortalRequest[R], request_id: str = "") -> R:
+    async def ask[R](self, request: PortalRequest[R], request_id: str = "") -> R:
         """Return the result of a request. Raises NefiaError."""
         sent = {"action": request.action, **request.params()}
         if request_id:
@@ -67,7 +66,7 @@ class Daemon:
         try:
             with trio.fail_after(ANSWER_SECONDS):
                 answer = await self._exchange(sent)
-        except (trio.TooSlowError, EOFError):
+        except trio.TooSlowError, EOFError:
             what = f"the daemon did not answer {request.action}"
             raise OutcomeUnknown(what, changed=False if request.reads_only else "unknown") from None
         finally:

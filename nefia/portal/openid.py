@@ -14,7 +14,7 @@ from base64 import urlsafe_b64encode
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from hashlib import sha256
 from http.cookiejar import CookieJar, DefaultCookiePolicy
-from typing import Annotated, Any, Generic, Literal, TypeVar
+from typing import Annotated, Any, Literal
 from urllib.parse import quote
 
 import httpx2
@@ -30,7 +30,6 @@ from nefia.base.text import ip_of, printable
 from nefia.portal.settings import OpenIdSettings
 from nefia.tls.https import client_context
 
-T = TypeVar("T")
 Claims = dict[str, Any]
 """A JSON object of the provider's, whose keys its administrator chooses."""
 
@@ -141,7 +140,7 @@ class _Error(Struct, frozen=True):
     error: str
 
 
-class _Cached(Generic[T]):
+class _Cached[T]:
     """A document of the provider's. A failure to fetch it is kept for `REFETCH_SECONDS`."""
 
     def __init__(self, fetch: Callable[[], Awaitable[T]]) -> None:
@@ -305,7 +304,7 @@ class Provider:
         try:
             url = httpx2.URL(text)
             ip = ip_of(url.host)
-        except (httpx2.InvalidURL, ValueError):
+        except httpx2.InvalidURL, ValueError:
             return False
         if url.scheme == "http" and self._is_local:
             return ip.is_loopback if ip else url.host == "localhost"
@@ -383,7 +382,7 @@ class Provider:
             raise Refused("the ID token's subject is empty")
         return claims
 
-    async def _ask(
+    async def _ask[T](
         self, kind: type[T], what: str, url: str, method: str = "GET", **options: Any
     ) -> T:
         """Return the provider's JSON answer. `what` names the endpoint in errors."""
@@ -485,7 +484,7 @@ def _signer(token: str, algorithm: str, published: _KeySet) -> jwt.PyJWK | None:
             try:
                 key = jwt.PyJWK(each, algorithm)
                 jwt.PyJWS().decode(token, key, ALGORITHMS, {"enforce_minimum_key_length": True})
-            except (jwt.PyJWTError, TypeError, ValueError):
+            except jwt.PyJWTError, TypeError, ValueError:
                 continue
             return key
     return None

@@ -159,7 +159,7 @@ class Site:
                         if len(body) > MAX_FORM_BYTES:
                             raise Problem(413, "This form is too large", "Go back, and enter less.")
             fields = parse_qsl(body.decode(), max_num_fields=MAX_FORM_FIELDS, errors="strict")
-        except (trio.TooSlowError, ClientDisconnect, ValueError):
+        except trio.TooSlowError, ClientDisconnect, ValueError:
             raise Problem(400, "The form did not arrive whole", "Go back, and try again.") from None
         # A pasted table may begin with an empty cell.
         form = Form({name: it if "\n" in it.strip() else it.strip() for name, it in fields})

@@ -6,7 +6,7 @@ import json
 from collections.abc import Awaitable, Callable, Sequence
 from datetime import UTC, datetime, time
 from hashlib import sha256
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import urlencode
 
 from attrs import field, frozen
@@ -27,8 +27,6 @@ MAX_WARNINGS = 3
 """A notice travels in a cookie, which a browser drops if it exceeds 4 KiB."""
 MAX_ACCESS_DAYS = 10 * 365 - 1
 """The cluster stores no longer lifetime."""
-
-R = TypeVar("R")
 
 
 @frozen
@@ -60,7 +58,7 @@ class Visit:
             return person.id == self.me.person
         return person.issuer is None and person.subject == self.me.name
 
-    async def change(self, request: api.PortalRequest[R]) -> R:
+    async def change[R](self, request: api.PortalRequest[R]) -> R:
         """Ask for the change of this form. If the form was sent before, it is not made again.
 
         Each page gives its forms a random `form_id`. So a double click, a reload and "Try again"

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable
 import trio
 from attrs import frozen
 
-from nefia.api.action import R, Request
+from nefia.api.action import Request
 from nefia.api.certificates import CertificateReport, Report
 from nefia.base.errors import NefiaError
 from nefia.node.node import Node
@@ -23,7 +23,7 @@ class Reports:
     node: Callable[[], Node]
     own_report: Callable[[], Awaitable[Report]]
 
-    async def ask(self, node_id: str, request: Request[R]) -> R:
+    async def ask[R](self, node_id: str, request: Request[R]) -> R:
         return await self.node().forwarder.ask(node_id, request, ASK_SECONDS)
 
     async def of(self, node_id: str) -> Report:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from functools import partial
-from typing import TypeVar
 
 import trio
 from trio.abc import Listener, Stream
@@ -13,8 +12,6 @@ from trio.abc import Listener, Stream
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.threads import in_thread
 from nefia.net.resolver import Resolver
-
-T = TypeVar("T")
 
 
 class Surroundings:
@@ -34,7 +31,7 @@ class Surroundings:
     def move_on_after(self, seconds: float) -> trio.CancelScope:
         return self.clock.deadline_scope(self.clock.now() + seconds)
 
-    async def in_thread(
+    async def in_thread[T](
         self,
         function: Callable[..., T],
         *arguments: object,
@@ -51,6 +48,6 @@ class Surroundings:
 
         try:
             listeners = await self._resolver.listen(host, partial(listen, port))
-        except (OSError, OverflowError):
+        except OSError, OverflowError:
             listeners = await self._resolver.listen(host, partial(listen, 0))
         return listeners, listeners[0].socket.getsockname()[1]

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import msgspec
 from attrs import frozen
@@ -25,8 +25,6 @@ from nefia.tls.certificates import Description
 from nefia.tls.network import TlsNetwork
 from nefia.tls.openssl import x509
 from nefia.tls.stream import TlsStream
-
-T = TypeVar("T")
 
 MAX_QUESTION_BYTES = 256
 MAX_ANSWER_BYTES = 64 * 1024
@@ -98,8 +96,8 @@ async def serve(clock: NodeClock, respond: Respond, stream: TlsStream) -> None:
             await channel.send(FrameKind.ANSWER, msgspec.json.encode(answer))
 
 
-def _decode(body: bytes, kind: type[T]) -> T:
+def _decode[T](body: bytes, kind: type[T]) -> T:
     try:
         return msgspec.json.decode(body, type=kind)
-    except (ValueError, msgspec.MsgspecError, RecursionError):
+    except ValueError, msgspec.MsgspecError, RecursionError:
         raise Malformed("it does not speak the protocol of renewals") from None

@@ -44,5 +44,5 @@ def mask_of(state_dir: Path, service: ServiceBase) -> Mask:
 def _read(state_dir: Path) -> list[_Variable]:
     try:
         return msgspec.json.decode((state_dir / FILE_NAME).read_bytes(), type=list[_Variable])
-    except (OSError, msgspec.MsgspecError):
+    except OSError, msgspec.MsgspecError:
         return []

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import assert_never
+from typing import Any, assert_never
 
 import trio
 from attrs import frozen
@@ -62,7 +62,7 @@ class Kind:
 
     fences: fencing_status.Fences
     """Yields the mechanisms that end it after the lease."""
-    guarded: Callable[[GuardLink], ExternalService[ServiceConfig]] | None
+    guarded: Callable[[GuardLink], ExternalService[Any]] | None
     """Makes the object through which the guard runs it. None if it runs inside the daemon."""
     make: Callable[[Parts], Service] = lambda parts: parts.guarded()
     """Makes the service, unless a feature's `factory.Extension` does."""
@@ -191,7 +191,7 @@ def _reactor(config: ReactorConfig, parts: Parts) -> Service:
     )
 
 
-def _project(config: ComposeConfig, guard: GuardLink) -> ExternalService[ServiceConfig]:
+def _project(config: ComposeConfig, guard: GuardLink) -> ExternalService[Any]:
     from nefia.services.guarded.compose_service import ComposeService
     from nefia.services.guarded.worker_project import WorkerProject
 

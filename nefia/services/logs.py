@@ -16,7 +16,7 @@ from datetime import UTC, datetime
 from functools import cmp_to_key
 from operator import attrgetter
 from pathlib import Path
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import msgspec
 import trio
@@ -44,8 +44,6 @@ MAX_PAGE_BYTES = 512 * 1024
 BEGINNING = 1
 """The position before all entries of a tail. Unlike 0, it says that the caller follows the tail."""
 
-T = TypeVar("T")
-
 
 class _Wanted(Struct):
     service: str
@@ -66,7 +64,7 @@ class _Found(Struct):
     """The journal's namespace, if the unit prints into one."""
 
 
-def _as_json(kind: type[T]) -> Form[T]:
+def _as_json[T](kind: type[T]) -> Form[T]:
     def decode(data: bytes) -> T:
         try:
             return msgspec.json.decode(data, type=kind)

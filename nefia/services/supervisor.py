@@ -32,7 +32,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Container, Sequence
 from functools import partial
-from typing import TypeVar
 
 import structlog
 import trio
@@ -60,8 +59,6 @@ from nefia.services.phases import OPERATOR_RESTARTS, OPERATOR_STOPS, Event, Phas
 from nefia.services.start_order import StartOrder
 from nefia.services.supervised import Supervised
 from nefia.state.cluster.placement import AUTO_FAILURES
-
-T = TypeVar("T")
 
 FIRST_RETRY_SECONDS = 0.5
 MAX_RETRY_SECONDS = 30.0
@@ -953,7 +950,7 @@ class Supervisor:
         )
 
 
-async def _first(*waits: Callable[[], Awaitable[T]]) -> T:
+async def _first[T](*waits: Callable[[], Awaitable[T]]) -> T:
     """Return the result of the wait that ends first, and cancel the others."""
     results: list[T] = []
 

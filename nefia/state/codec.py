@@ -19,7 +19,7 @@ import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from operator import attrgetter
 from types import NoneType, UnionType
-from typing import Annotated, Any, Generic, TypeVar, Union, get_args, get_origin
+from typing import Annotated, Any, Union, get_args, get_origin
 
 import attrs
 import msgspec
@@ -61,7 +61,6 @@ refuses the leader's entries, and exits if its own log already has them.
 Only the step from an older level to `OLDEST_LEVEL` needs no voter's word (`Replica._raise_level`).
 """
 
-T = TypeVar("T")
 Hook = Callable[[Any], Any]
 
 
@@ -208,7 +207,7 @@ def _is_entries(kind: object) -> bool:
     return kind == tuple[Entry, ...]
 
 
-def _unchanged(value: T) -> T:
+def _unchanged[T](value: T) -> T:
     return value
 
 
@@ -318,7 +317,7 @@ _converter.register_structure_hook_func(_is_entries, _structure_appended)
 # Decoding and the codecs.
 
 
-def _untrusted(parse: Callable[[Any], T], data: bytes | memoryview | list[bytes]) -> T:
+def _untrusted[T](parse: Callable[[Any], T], data: bytes | memoryview | list[bytes]) -> T:
     """Return `parse(data)`, and turn every error except MemoryError into `Malformed`.
 
     That includes AssertionError, because values check themselves and these come from outside.
@@ -333,7 +332,7 @@ def _untrusted(parse: Callable[[Any], T], data: bytes | memoryview | list[bytes]
         raise Malformed(f"{size_bytes} bytes do not decode: {reason}") from error
 
 
-def _parser(kind: type[T]) -> Callable[[memoryview], T]:
+def _parser[T](kind: type[T]) -> Callable[[memoryview], T]:
     """Return the function that decodes a `kind` from a body without its type byte."""
     if _is_struct(kind):
         return msgspec.msgpack.Decoder(kind).decode
@@ -341,7 +340,7 @@ def _parser(kind: type[T]) -> Callable[[memoryview], T]:
     return lambda body: structure(_unpack(body), kind)
 
 
-class Codec(Generic[T]):
+class Codec[T]:
     """Encodes and decodes the classes of one table, which maps type bytes to classes.
 
     The classes are msgspec structs or frozen attrs classes. The fields of an attrs class are int,

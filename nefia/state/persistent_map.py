@@ -9,18 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Hashable, ItemsView, Iterable, Iterator, Mapping, ValuesView
 from itertools import chain
-from typing import Any, Self, TypeVar, overload
-
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
-T = TypeVar("T")
+from typing import Any, Self, overload
 
 BUCKETS = 251
 """A prime. With a power of two, the keys of one dict would agree in the low bits of their hashes,
 which are the bits by which the dict itself finds them."""
 
 
-class PersistentMap(Mapping[K, V]):
+class PersistentMap[K: Hashable, V](Mapping[K, V]):
     """The order of iteration follows the keys' hashes, so it differs between processes."""
 
     __slots__ = ("_buckets", "_size")
@@ -73,7 +69,7 @@ class PersistentMap(Mapping[K, V]):
     @overload
     def get(self, key: K, /) -> V | None: ...
     @overload
-    def get(self, key: K, /, default: T) -> V | T: ...
+    def get[T](self, key: K, /, default: T) -> V | T: ...
     def get(self, key: K, /, default: Any = None) -> Any:
         return self._buckets[hash(key) % BUCKETS].get(key, default)
 
@@ -92,14 +88,14 @@ class PersistentMap(Mapping[K, V]):
         return _Items(self)
 
 
-class _Values(ValuesView[V]):
+class _Values[V](ValuesView[V]):
     _mapping: PersistentMap[Any, V]
 
     def __iter__(self) -> Iterator[V]:
         return chain.from_iterable(map(dict.values, filter(None, self._mapping._buckets)))
 
 
-class _Items(ItemsView[K, V]):
+class _Items[K: Hashable, V](ItemsView[K, V]):
     _mapping: PersistentMap[K, V]
 
     def __iter__(self) -> Iterator[tuple[K, V]]:

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from hashlib import blake2b
 from itertools import chain
-from typing import Any, Generic, Protocol, TypeVar, cast
+from typing import Any, Protocol, cast
 
 import attrs
 import msgspec
@@ -26,10 +26,6 @@ from nefia.state.levels import packer
 from nefia.state.limits import MAX_ANSWER_BYTES, MAX_PAGE_RECORDS
 from nefia.state.persistent_map import PersistentMap
 from nefia.state.records import TunnelRecord
-
-K = TypeVar("K", bound=Hashable)
-R = TypeVar("R", bound=attrs.AttrsInstance | Struct)
-T = TypeVar("T", bound=TunnelRecord)
 
 DIGEST_BYTES = 32
 DIGEST_MODULUS = 1 << (8 * DIGEST_BYTES)
@@ -56,7 +52,7 @@ def canonical_plain(value: object) -> bytes:
     """Return `canonical(value)` quickly, for a value without records."""
     try:
         return _pack(value)
-    except (OverflowError, UnicodeEncodeError):
+    except OverflowError, UnicodeEncodeError:
         return canonical(value)
 
 
@@ -108,7 +104,7 @@ def hash_sum(records: Iterable[attrs.AttrsInstance | Struct | None]) -> int:
     for record in present:
         try:
             encoded = pack(record)
-        except (OverflowError, UnicodeEncodeError):
+        except OverflowError, UnicodeEncodeError:
             encoded = canonical(record)
         hasher = begun.copy()
         hasher.update(encoded)
@@ -116,7 +112,7 @@ def hash_sum(records: Iterable[attrs.AttrsInstance | Struct | None]) -> int:
     return total
 
 
-class DigestedTable(Generic[K, R]):
+class DigestedTable[K: Hashable, R: attrs.AttrsInstance | Struct]:
     """The base of all tables: it maintains the sum of the records' hashes."""
 
     def __init__(self) -> None:
@@ -140,7 +136,7 @@ class DigestedTable(Generic[K, R]):
         return self._sum
 
 
-class Table(DigestedTable[K, R]):
+class Table[K: Hashable, R: attrs.AttrsInstance | Struct](DigestedTable[K, R]):
     """A table in a persistent map, so a reference to `records` is a snapshot.
 
     Its iteration order differs between processes.
@@ -176,7 +172,7 @@ class Table(DigestedTable[K, R]):
         return record
 
 
-class KeyedTable(Table[Any, T]):
+class KeyedTable[T: TunnelRecord](Table[Any, T]):
     """A table of the records of the class `kind`, by the key that it declares."""
 
     def __init__(self, kind: type[T]) -> None:
@@ -187,7 +183,7 @@ class KeyedTable(Table[Any, T]):
         self.put(record.stored.key_of(record), record)
 
 
-class SortedTable(DigestedTable[str, R]):
+class SortedTable[R: attrs.AttrsInstance | Struct](DigestedTable[str, R]):
     """A table in a plain dict, with its keys in order.
 
     A change of a `Table` copies a part of it, which grows with the table. Here a change copies
@@ -230,7 +226,7 @@ BLOCK_MASK = BLOCK_SIZE - 1
 _NOTHING = [None] * BLOCK_SIZE
 
 
-class Snapshot(Generic[R]):
+class Snapshot[R: attrs.AttrsInstance | Struct]:
     """The records of a `NumberedTable` at one moment. Iteration is in the order of numbers."""
 
     def __init__(self, blocks: dict[int, list[R | None]]) -> None:
@@ -247,7 +243,7 @@ class Snapshot(Generic[R]):
         return None if block is None else block[number & BLOCK_MASK]
 
 
-class NumberedTable(DigestedTable[int, R]):
+class NumberedTable[R: attrs.AttrsInstance | Struct](DigestedTable[int, R]):
     """A table of records by a non-negative number, stored in blocks.
 
     A snapshot marks all blocks as shared, and a shared block is copied before its first change. A
@@ -357,10 +353,7 @@ class _Sized(Protocol):
     def answer_bytes(self) -> int: ...
 
 
-S = TypeVar("S", bound=_Sized)
-
-
-def page_of(records: Iterable[S], limit: int) -> tuple[tuple[S, ...], bool]:
+def page_of[S: _Sized](records: Iterable[S], limit: int) -> tuple[tuple[S, ...], bool]:
     """Return the first page of `records`, and whether more follow.
 
     A page has at most `limit` records. It ends early at MAX_ANSWER_BYTES, but always includes the

@@ -106,12 +106,12 @@ def json_text(label: str, text: bytes, limit_bytes: int) -> None:
         _skip_json(text)
         if not text.isascii():
             text.decode()
-    except (msgspec.MsgspecError, ValueError, RecursionError):
+    except msgspec.MsgspecError, ValueError, RecursionError:
         try:
             # Unlike msgspec, it accepts lone surrogates. Integers stay text, because each
             # interpreter has its own limit on the digits that it converts.
             json.loads(text, parse_int=str)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             raise InvalidArgument(f'"{label}" must be JSON.') from None
 
 

@@ -10,7 +10,6 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import TypeVar
 
 import outcome
 import structlog
@@ -51,8 +50,6 @@ LOSSES_CHECK_SECONDS = 0.25
 """While there are warnings about lost entries, their file is checked at this interval."""
 
 _log = structlog.get_logger("nefia.storage")
-
-T = TypeVar("T")
 
 
 async def open_store(
@@ -327,7 +324,7 @@ class FileStore:
 
     # Errors.
 
-    async def _do(self, thread: IoThread, work: Callable[[], T]) -> T:
+    async def _do[T](self, thread: IoThread, work: Callable[[], T]) -> T:
         await trio.lowlevel.checkpoint_if_cancelled()
         with self._errors():
             return await thread.begin(work).wait()

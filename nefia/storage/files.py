@@ -13,7 +13,6 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import TypeVar
 
 from nefia.base import atomic_files, errors
 
@@ -29,8 +28,6 @@ DISCARDED_PREFIX = "discarded-"
 """Marks files whose checksums hold, but whose content must not be used."""
 READ_RETRY_SECONDS = (0.1, 0.9, 4.0)
 """The pauses between attempts of a read that fails with EIO. Only after them are the data lost."""
-
-T = TypeVar("T")
 
 
 class Lost(OSError):
@@ -166,7 +163,7 @@ def _read_part(fd: int, buffer: mmap.mmap, offset: int, directory: Path) -> int:
     return count
 
 
-def read_with_retry(read: Callable[[], T], directory: Path, pauses: Sequence[float] = ()) -> T:
+def read_with_retry[T](read: Callable[[], T], directory: Path, pauses: Sequence[float] = ()) -> T:
     """Return `read()`, and retry it after EIO. Raises Lost if only these data are unreadable.
 
     A test write in `directory` shows whether the disk works. If it fails too, its error is raised

@@ -11,7 +11,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from queue import SimpleQueue
-from typing import Generic, TypeAlias, TypeVar
 
 import outcome
 import trio
@@ -19,11 +18,10 @@ import trio
 MAX_WAITING_JOBS = 1024
 """More waiting jobs mean that a caller submits them without awaiting the results."""
 
-T = TypeVar("T")
-Then: TypeAlias = Callable[[outcome.Outcome[T]], None]
+type Then[T] = Callable[[outcome.Outcome[T]], None]
 
 
-class Job(Generic[T]):
+class Job[T]:
     """A job of an `IoThread`. `IoThread.begin` creates it."""
 
     def __init__(self, work: Callable[[], T], then: Then[T]) -> None:
@@ -73,7 +71,7 @@ class IoThread:
         self._thread = threading.Thread(target=self._work, name=name, daemon=True)
         self._thread.start()
 
-    def begin(self, work: Callable[[], T], then: Then[T] = lambda result: None) -> Job[T]:
+    def begin[T](self, work: Callable[[], T], then: Then[T] = lambda result: None) -> Job[T]:
         """Queue `work`. It runs whether or not a task waits for it.
 
         Afterwards `then` is called in the event loop, and must not raise.
@@ -85,7 +83,7 @@ class IoThread:
         self._jobs.put(job.perform)
         return job
 
-    def _finished(self, then: Then[T], result: outcome.Outcome[T]) -> None:
+    def _finished[T](self, then: Then[T], result: outcome.Outcome[T]) -> None:
         self._unfinished -= 1
         then(result)
 
@@ -94,7 +92,7 @@ class IoThread:
         """The number of jobs whose end the event loop has not seen yet."""
         return self._unfinished
 
-    async def run(self, work: Callable[[], T]) -> T:
+    async def run[T](self, work: Callable[[], T]) -> T:
         """Run `work` in the thread and return its result. See `Job.wait`."""
         await trio.lowlevel.checkpoint_if_cancelled()
         return await self.begin(work).wait()

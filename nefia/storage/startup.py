@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 from functools import partial
 from random import Random
-from typing import TypeVar
 
 import structlog
 from attrs import evolve
@@ -31,7 +30,6 @@ LOADED_BYTES = 1024 * 1024
 """The size of the newest entries that a start reads into memory. The state limit, which bounds them
 later, is not known yet. Older entries are read from disk when they are needed."""
 
-T = TypeVar("T")
 
 _log = structlog.get_logger("nefia.node")
 
@@ -110,7 +108,7 @@ def describe(corruption: Corruption) -> str:
             return what
 
 
-async def align_with_snapshot(
+async def align_with_snapshot[T](
     store: LogStore, build: Build[T], features: int = FEATURES
 ) -> tuple[HardState, Log, T | None]:
     """Load the newest valid snapshot. If the log lacks its last entry, restart the log after it.
@@ -151,7 +149,7 @@ async def _discard_superseded(store: LogStore, log: Log) -> None:
             await store.snapshots.discard(info)
 
 
-async def newest_valid_snapshot(
+async def newest_valid_snapshot[T](
     store: LogStore,
     base_index: int,
     build: Build[T],

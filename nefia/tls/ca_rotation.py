@@ -134,7 +134,7 @@ class RotationPlan(msgspec.Struct, frozen=True, kw_only=True):
         path = files.ca.with_name(CA_KEY)
         try:
             key = private_key(read_secret(path))
-        except (Permission, ValueError):
+        except Permission, ValueError:
             return
         if fingerprint_of(key.public_key()) in self.replaces:
             _rename(path, path.with_name(RETIRED_CA_KEY))

@@ -12,7 +12,6 @@ import re
 from collections.abc import Callable, Iterable
 from datetime import datetime, timedelta
 from hashlib import sha256
-from typing import TypeVar
 
 from attrs import field, frozen
 
@@ -29,9 +28,6 @@ from nefia.tls.openssl import (
     serialization,
     x509,
 )
-
-T = TypeVar("T")
-E = TypeVar("E", bound=x509.ExtensionType)
 
 DER = serialization.Encoding.DER
 SUBJECT_PUBLIC_KEY_INFO = serialization.PublicFormat.SubjectPublicKeyInfo
@@ -112,7 +108,7 @@ class Description:
         return self.not_before <= now + CERTIFICATE_CLOCK_SKEW and now < self.not_after
 
 
-def untrusted(read: Callable[[], T]) -> T:
+def untrusted[T](read: Callable[[], T]) -> T:
     """Call `read` on untrusted input, and turn any exception into ValueError.
 
     The library's exceptions have no common base class, and one that escaped would stop the daemon.
@@ -155,7 +151,7 @@ def describe(certificate: x509.Certificate) -> Description:
     )
 
 
-def _extension(certificate: x509.Certificate, kind: type[E]) -> E | None:
+def _extension[E: x509.ExtensionType](certificate: x509.Certificate, kind: type[E]) -> E | None:
     try:
         return certificate.extensions.get_extension_for_class(kind).value
     except x509.ExtensionNotFound:

@@ -11,7 +11,7 @@ import ssl
 import weakref
 from collections.abc import Callable
 from datetime import UTC, datetime
-from typing import ParamSpec, Protocol, TypeVar, cast
+from typing import Protocol, cast
 
 from attrs import define
 
@@ -24,9 +24,6 @@ from nefia.tls.certificates import (
     why_not_node_certificate,
 )
 from nefia.tls.openssl import SSL, crypto, x509
-
-T = TypeVar("T")
-P = ParamSpec("P")
 
 RECORD_BYTES = 16 * 1024
 """The most that one TLS record holds (RFC 8446, 5.1), and one OpenSSL call reads or writes."""
@@ -299,7 +296,7 @@ class TlsObject:
         if not done:
             raise ssl.SSLWantReadError
 
-    def _step(self, step: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    def _step[**P, T](self, step: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Feed the received bytes to OpenSSL and make one call. `_drain` then collects its
         output.
         """

@@ -147,7 +147,7 @@ def require_ca(token: Token, leaf: bytes, presented: Sequence[bytes]) -> None:
         why_not = why_not_node_certificate(untrusted(partial(describe, certificate)))
         named = [c for c in chain if c.fingerprint(hashes.SHA256()) == token.ca_fingerprint]
         verify_chain(certificate, chain, trust_store(tuple(named[:1])))
-    except (ValueError, crypto.X509StoreContextError):
+    except ValueError, crypto.X509StoreContextError:
         why_not = "is not signed by the CA that the token names"
     if why_not:
         raise TLSFailed(

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from random import Random
-from typing import Any, TypeVar, get_args, get_origin
+from typing import Any, get_args, get_origin
 
 import msgspec
 from msgspec.structs import replace
@@ -51,9 +51,6 @@ from nefia.state.restore import Step, steps
 from tests.state.crafted import CRAFTED, SOUND
 from tests.state.wire_records import DNS, POLICY
 from tests.state.words import Words
-
-T = TypeVar("T")
-P = TypeVar("P", bound=msgspec.Struct)
 
 MAX_COMMANDS = 60
 NUMBERS = (
@@ -145,7 +142,7 @@ class Choices:
         self._data = iter(data)
         self.left = len(data)
 
-    def of(self, items: Sequence[T]) -> T:
+    def of[T](self, items: Sequence[T]) -> T:
         self.left -= 1
         return items[next(self._data, 0) % len(items)]
 
@@ -181,7 +178,7 @@ class Choices:
         pools["Identity"] = IDENTITIES
         return self.of(next((pool for name, pool in pools.items() if name in text), TEXTS))
 
-    def part(self, kind: type[P]) -> P:
+    def part[P: msgspec.Struct](self, kind: type[P]) -> P:
         fields = msgspec.structs.fields(kind)
         return kind(**{field.name: self.value(field.name, field.type) for field in fields})
 

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from nefia.config import ServiceConfig
 from nefia.config.schema.services import CommandConfig, HookConfig
@@ -38,8 +38,6 @@ from tests.waiting import LIMIT_SECONDS, until
 
 PROGRAM = ("-m", "nefia.guard")
 LEADER = {"NEFIA_ROLE": "leader", "NEFIA_TERM": "1", "NEFIA_REASON": "it was elected"}
-
-M = TypeVar("M", bound=FromGuard)
 
 
 def shell(script: str, *, name: str = "app", **settings: Any) -> CommandConfig:
@@ -103,7 +101,7 @@ class GuardProcess:
     def send(self, message: ToGuard) -> None:
         self.connection.send(encode(message))
 
-    def receive(self, kind: type[M]) -> M:
+    def receive[M: FromGuard](self, kind: type[M]) -> M:
         """Return the next message of that kind, and keep the others for later."""
         for message in self._unread:
             if isinstance(message, kind):
@@ -117,7 +115,7 @@ class GuardProcess:
                 return message
             self._unread.append(message)
 
-    def has_sent(self, kind: type[M], *, within: float) -> bool:
+    def has_sent[M: FromGuard](self, kind: type[M], *, within: float) -> bool:
         """Return whether a message of that kind has come or soon comes. It stays unread."""
         deadline = boottime() + within
         while not any(isinstance(message, kind) for message in self._unread):

@@ -15,7 +15,6 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 
@@ -23,7 +22,6 @@ from tests import fork_server
 from tests.opened import Opened
 from tests.waiting import SLOWDOWN
 
-T = TypeVar("T")
 TOOLS = ("ip", "nft", "ping", "nsenter", "unshare")
 PRIVATE_RUN = "mount -t tmpfs tmpfs /run && ip link set lo up && echo ready && exec sleep infinity"
 ADD_SECONDS = 20.0 * SLOWDOWN
@@ -101,7 +99,7 @@ class Host(Opened):
         with Path(f"/proc/{self.pid}/ns/net").open() as namespace:
             os.setns(namespace, os.CLONE_NEWNET)
 
-    def call(self, function: Callable[..., T], *arguments: object) -> T:
+    def call[T](self, function: Callable[..., T], *arguments: object) -> T:
         """Call a function in this host's network, where the sockets that it makes then stay."""
         with ThreadPoolExecutor(1, initializer=self.move_thread_here) as there:
             return there.submit(function, *arguments).result()

@@ -63,7 +63,7 @@ class Cloud(BaseHTTPRequestHandler):
         """Act out the fault, if there is one for this path, and return whether there is."""
         try:
             prefix, fault = self.fault.read_text().split()
-        except (FileNotFoundError, ValueError):
+        except FileNotFoundError, ValueError:
             return False
         if not self.path.startswith(prefix):
             return False

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from random import Random
-from typing import TypeVar
 from unittest.mock import patch
 
 import trio
@@ -13,10 +12,8 @@ from trio.testing import MockClock
 
 DEFAULT_SEED = 1
 
-T = TypeVar("T")
 
-
-async def at_once(function: Callable[..., T], *arguments: object, **_: object) -> T:
+async def at_once[T](function: Callable[..., T], *arguments: object, **_: object) -> T:
     """Replaces `trio.to_thread.run_sync`, since the simulated clock would not wait for a thread."""
     await trio.lowlevel.checkpoint()
     return function(*arguments)
@@ -31,7 +28,7 @@ def run_seed(main: Callable[[int], Awaitable[object]], seed: int) -> None:
         raise
 
 
-def run_simulated(
+def run_simulated[T](
     main: Callable[[], Awaitable[T]],
     *,
     seed: int = DEFAULT_SEED,

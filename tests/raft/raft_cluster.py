@@ -10,7 +10,6 @@ import math
 from collections import Counter, defaultdict, deque
 from collections.abc import Iterable
 from random import Random
-from typing import TypeVar
 
 from nefia.raft.configuration import Configuration, Member
 from nefia.raft.core import Raft
@@ -26,8 +25,6 @@ MAX_STEPS = 10_000
 """The most deliveries, timers or writes that one call may process."""
 
 NO_MEMBERS = Configuration()
-
-Kind = TypeVar("Kind")
 
 
 def member(node_id: str, *, voter: bool, promote: bool = False) -> Member:
@@ -239,7 +236,7 @@ class Cluster:
 
     # Queries.
 
-    def said(self, node_id: str, kind: type[Kind]) -> list[Kind]:
+    def said[Kind](self, node_id: str, kind: type[Kind]) -> list[Kind]:
         return [m for m in self.sent if m.sender == node_id and isinstance(m, kind)]
 
     def commands(self, node_id: str) -> list[bytes]:

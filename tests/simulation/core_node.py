@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from random import Random
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 from zlib import crc32
 
 from nefia.base.errors import NefiaError
@@ -29,7 +29,6 @@ from tests.simulation.core_disk import SimulatedDisk, StateSnapshot
 if TYPE_CHECKING:
     from tests.simulation.core_simulator import Simulator
 
-Result = TypeVar("Result")
 
 CLOCK_RATES = (0.99, 1.01)
 """Most clocks run at one of these limits, since only those need the whole margin."""
@@ -223,13 +222,13 @@ class SimulatedNode:
 
         self.after(delay, tell)
 
-    def input(self, call: Callable[[Raft, float], Result]) -> Result:
+    def input[Result](self, call: Callable[[Raft, float], Result]) -> Result:
         """Feed one input to the core and perform its effects. Documented errors propagate."""
         raft = self.raft
         assert raft is not None
         try:
             result = call(raft, self.local(self.world.now))
-        except (NefiaError, ProtocolViolation):
+        except NefiaError, ProtocolViolation:
             self._after_input(raft)
             raise
         self._after_input(raft)

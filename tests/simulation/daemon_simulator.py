@@ -11,7 +11,6 @@ import time
 import traceback
 from collections.abc import Hashable
 from functools import partial
-from typing import TypeVar
 from unittest.mock import patch
 
 import trio
@@ -46,9 +45,6 @@ RESTORE_IDLE_MS = 5_000
 """An abandoned restore can delay a repair, so it must expire within the time for convergence."""
 LIMIT_SECONDS = 600.0
 """Simulated time allowed beyond the scenario's. It only stops runs that would never end."""
-
-
-S = TypeVar("S", bound=Hashable)
 
 
 class Simulation:
@@ -244,7 +240,7 @@ class Simulation:
             self._check(QueueModel(), world)
         self._check(SessionModel(), world)
 
-    def _check(self, model: Model[S], world: World) -> None:
+    def _check[S: Hashable](self, model: Model[S], world: World) -> None:
         history = world.recorder.history
         self.journal.count("linearizability checks")
         for part in model.partitions(history).values():

@@ -235,7 +235,7 @@ class World(Cluster):
         try:
             with process.scope:
                 await self._run_node(process, listeners)
-        except* (DiskFailed, DataDamaged, MemoryError):
+        except* DiskFailed, DataDamaged, MemoryError:
             self.journal.record(process.name, "ends, to read its disk again")
             self.journal.count("nodes ended by a failed disk")
             if self.up.get(process.name) is process:

@@ -127,7 +127,7 @@ class HostileSimulator(Simulator):
             message = MESSAGES.decode(
                 MESSAGES.encode(self._lies.forge(model, victim.id, victim.raft))
             )
-        except (Malformed, OverflowError):
+        except Malformed, OverflowError:
             self.count("lies malformed")
             return
         self.count("lies told")

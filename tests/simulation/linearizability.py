@@ -18,7 +18,7 @@ again. Three rules keep the search small without losing a valid order:
 from __future__ import annotations
 
 from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
-from typing import Generic, Protocol, Self, TypeAlias, TypeVar
+from typing import Protocol, Self, TypeAlias
 
 from attrs import field, frozen
 
@@ -30,10 +30,8 @@ MAX_SEARCH_STEPS = 200_000
 MAX_EXPLAINED_OPERATIONS = 12
 """An explanation shows this many operations from the end of the longest order found."""
 
-S = TypeVar("S", bound=Hashable)
 
-
-class Model(Protocol[S]):
+class Model[S: Hashable](Protocol):
     """A sequential specification. Its states are immutable and hashable."""
 
     @property
@@ -88,7 +86,7 @@ class Undecided:
 Verdict: TypeAlias = Linearizable | Violation | Undecided
 
 
-def check(
+def check[S: Hashable](
     model: Model[S], history: Sequence[Operation], max_steps: int = MAX_SEARCH_STEPS
 ) -> Verdict:
     """Check a history. `max_steps` bounds each search. A violation outranks `Undecided`."""
@@ -103,7 +101,7 @@ def check(
 
 
 @frozen(eq=False)
-class _Node(Generic[S]):
+class _Node[S: Hashable]:
     """A partial order. `done` is a bit set of its operations; `first` is the first one missing."""
 
     done: int
@@ -122,14 +120,14 @@ class _Node(Generic[S]):
 
 
 @frozen
-class _Stuck(Generic[S]):
+class _Stuck[S: Hashable]:
     """All orders have failed. `longest` is the one that got furthest in the order of returns."""
 
     steps: int
     longest: _Node[S]
 
 
-class _Search(Generic[S]):
+class _Search[S: Hashable]:
     """The search in one part. Operations are numbered in order of return, with pending ones
     last.
     """
@@ -213,7 +211,7 @@ def by_return(operations: Sequence[Operation]) -> list[Operation]:
 # Explanations.
 
 
-def _violation(
+def _violation[S: Hashable](
     model: Model[S], name: str, operations: Sequence[Operation], stuck: _Stuck[S], max_steps: int
 ) -> Violation:
     """Find the shortest failing prefix by bisection.
@@ -244,7 +242,7 @@ def _until(operations: Sequence[Operation], last: Operation) -> list[Operation]:
     ]
 
 
-def _explain(
+def _explain[S: Hashable](
     model: Model[S],
     name: str,
     prefix: Sequence[Operation],

@@ -11,7 +11,7 @@ and a change that was applied twice leaves a gap that no order explains.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Generic, Self, TypeAlias, TypeVar
+from typing import Self, TypeAlias
 
 from attrs import evolve, field, frozen
 from rpds import HashTrieMap
@@ -47,8 +47,7 @@ class ModelState:
     requests: Requests = field(factory=HashTrieMap)
 
 
-S = TypeVar("S", bound=ModelState)
-Outcome: TypeAlias = tuple[S, Answer]
+type Outcome[S] = tuple[S, Answer]
 
 
 def judged(history: Iterable[Operation], actions: Collection[str]) -> list[Operation]:
@@ -64,7 +63,7 @@ def judged(history: Iterable[Operation], actions: Collection[str]) -> list[Opera
 
 
 @frozen
-class SequentialModel(Generic[S]):
+class SequentialModel[S: ModelState]:
     """A model that answers a repeated request like its first attempt. `knowing` sets `repeated`."""
 
     repeated: frozenset[str] = frozenset()

@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from multiprocessing import connection, get_context
 from multiprocessing.connection import Connection
-from typing import Generic, TypeVar
 
 from attrs import frozen
 
@@ -19,9 +18,6 @@ START_LIMIT_SECONDS = 120.0
 PROCESSES = get_context("spawn")
 """A forked process would keep its siblings' pipes open."""
 
-J = TypeVar("J")
-R = TypeVar("R")
-
 
 @frozen
 class Aborted:
@@ -30,7 +26,7 @@ class Aborted:
     reason: str
 
 
-def outcomes(
+def outcomes[J, R](
     task: Callable[[J], R], jobs: Iterable[J], processes: int, limit_seconds: float
 ) -> Iterator[tuple[J, R | Aborted]]:
     """Yield each job with the result of `task`, in order of completion.
@@ -61,7 +57,7 @@ def outcomes(
             worker.end()
 
 
-class _Worker(Generic[J, R]):
+class _Worker[J, R]:
     """A worker process. `job` is None while it starts, and `deadline` is None while it is idle."""
 
     def __init__(self, task: Callable[[J], R]) -> None:
@@ -107,14 +103,14 @@ class _Worker(Generic[J, R]):
         self.connection.close()
 
 
-def _ended(busy: list[_Worker[J, R]]) -> list[_Worker[J, R]]:
+def _ended[J, R](busy: list[_Worker[J, R]]) -> list[_Worker[J, R]]:
     """Wait for workers that have a result or are past their deadline, and return them."""
     timeout = min(worker.seconds_left() for worker in busy)
     ready = connection.wait([worker.connection for worker in busy], timeout)
     return [worker for worker in busy if worker.connection in ready or worker.seconds_left() == 0]
 
 
-def _work(task: Callable[[J], R], to_parent: Connection) -> None:
+def _work[J, R](task: Callable[[J], R], to_parent: Connection) -> None:
     """The worker's main loop. It reports its start, then runs jobs until the pipe closes."""
     with suppress(EOFError, KeyboardInterrupt, BrokenPipeError):
         to_parent.send(None)

@@ -7,15 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from random import Random
-from typing import TypeVar
 
 from nefia.state import commands as c
 from nefia.state.commands import Change
 from nefia.state.machine import Machine
 from nefia.state.records import Outcome, Task, TasksOutcome, TaskState
 from tests.state.state_driver import DAY_MS, HOUR_MS
-
-T = TypeVar("T")
 
 QUEUES = ("", "a", "a", "b", "_own")
 HOSTS = ("", "", "h1", "h2")
@@ -34,7 +31,7 @@ class _Dice:
     def below(self, end: int) -> int:
         return int(self._random() * end)
 
-    def one_of(self, items: Sequence[T]) -> T:
+    def one_of[T](self, items: Sequence[T]) -> T:
         return items[self.below(len(items))]
 
     def happens(self, percent: int) -> bool:

@@ -170,7 +170,7 @@ def refused(log: Log, steps: Iterable[Command]) -> bool:
             validate(step)
             if isinstance(log.do(step), Refusal):
                 return True
-    except (InvalidArgument, TooLarge):
+    except InvalidArgument, TooLarge:
         return True
     return False
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from io import BytesIO
 from random import Random
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from nefia.base.errors import DataDamaged, out_of_memory
 from nefia.storage.files import undecodable
@@ -22,8 +22,6 @@ from nefia.storage.snapshot.interface import Build
 
 if TYPE_CHECKING:
     from tests.storage.memory_store import MemoryStore
-
-T = TypeVar("T")
 
 
 def is_sound(info: SnapshotInfo, data: bytes) -> bool:
@@ -76,7 +74,7 @@ class MemorySnapshots:
         await self.step()
         return _MemoryReader(self, self._data(info))
 
-    async def restore(self, info: SnapshotInfo, build: Build[T]) -> T:
+    async def restore[T](self, info: SnapshotInfo, build: Build[T]) -> T:
         await self.step()
         data, where = self._data(info), f"the snapshot {info.id}"
         try:

@@ -245,7 +245,7 @@ def test_acknowledged_writes_survive(
                     log.prepare_spare()
                 if random.random() < 0.2:
                     log.record_end()
-        except (PowerCut, errors.DiskFailed):
+        except PowerCut, errors.DiskFailed:
             happened += 1
             if fails and log is not None:
                 with pytest.raises(errors.DiskFailed):

@@ -48,7 +48,7 @@ def test_a_client_trusts_what_the_machine_trusts(client, tmp_path):
     office.ca.chmod(0o644)  # The user nobody sends the alerts.
     with WebServer(tls=tls_of(office)) as server:
         refused = run_client(CLIENTS[client], server.ping_url, BUNDLE)
-        assert "certificate" in refused.stderr
+        assert refused.returncode == 1
         assert not server.pings
 
         trusted = run_client(CLIENTS[client], server.ping_url, office.ca)

@@ -55,7 +55,7 @@ class Load(Opened):
     def _push(self, daemon: Daemon) -> None:
         try:
             pushed = daemon.call("queue_push", timeout=1.0, forward=True, payload="x" * 100)
-        except (NefiaError, OSError):
+        except NefiaError, OSError:
             time.sleep(0.01)
         else:
             self.acknowledged.add(pushed["task"]["id"])

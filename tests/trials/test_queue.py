@@ -110,7 +110,7 @@ async def _exchange(daemon: Daemon, line: bytes) -> dict[str, Any] | None:
                 said += data
             answer: dict[str, Any] = json.loads(said)
             return answer
-    except (OSError, trio.BrokenResourceError):
+    except OSError, trio.BrokenResourceError:
         return None
 
 

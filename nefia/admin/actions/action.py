@@ -13,7 +13,7 @@ types, `Q` is the request, and `R` or `S` is the result.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any, Protocol, TypeAlias, TypeVar
+from typing import Any, Protocol, TypeAlias
 
 from attrs import frozen
 from msgspec import Struct
@@ -25,20 +25,13 @@ from nefia.base.caller import FROM_PORTAL
 from nefia.base.errors import Permission
 from nefia.state.commands import Command
 
-Owner = TypeVar("Owner")
-Q = TypeVar("Q")
-R = TypeVar("R")
-S = TypeVar("S", bound=Struct)
-Q_co = TypeVar("Q_co", covariant=True)
-R_co = TypeVar("R_co", covariant=True)
 
-
-class Declared(Protocol[Q_co, R_co]):
+class Declared[Q, R](Protocol):
     """A declaration, from which mypy infers the types of both the request and the result."""
 
-    def check(self) -> Q_co: ...
+    def check(self) -> Q: ...
 
-    def result_of(self, answered: dict[str, object]) -> R_co: ...
+    def result_of(self, answered: dict[str, object]) -> R: ...
 
 
 MakeCommand: TypeAlias = Callable[[Any, AdminRequest], Command]
@@ -65,15 +58,15 @@ class Action:
         return self.declared.action
 
 
-class Binder(Protocol[Q, R]):
+class Binder[Q, R](Protocol):
     """A decorator that checks a method's signature against a declaration, and keeps it."""
 
-    def __call__(
+    def __call__[Owner](
         self, method: Callable[[Owner, Q], Awaitable[R]]
     ) -> Callable[[Owner, Q], Awaitable[R]]: ...
 
 
-def performs(declared: type[Declared[Q, R]]) -> Binder[Q, R]:
+def performs[Q, R](declared: type[Declared[Q, R]]) -> Binder[Q, R]:
     """Bind an action to the async method that takes its request and returns its result.
 
     Other code can still call the method.
@@ -94,7 +87,7 @@ def performs(declared: type[Declared[Q, R]]) -> Binder[Q, R]:
     return bind
 
 
-def proposes(
+def proposes[Q, S: Struct](
     declared: type[Declared[Q, S]], view: Callable[[Views, AdminRequest, Any], S]
 ) -> Callable[[Callable[[Any, Q], Command]], Action]:
     """Bind an action to the method that builds its one command. `view` makes the result."""

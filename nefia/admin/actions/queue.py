@@ -277,7 +277,7 @@ class QueueActions:
                     return await self._node.forwarder.forward(
                         forwarded, remaining + CLAIM_SECONDS, waits=True
                     )
-                except (NotLeader, NoLeader, OutcomeUnknown):
+                except NotLeader, NoLeader, OutcomeUnknown:
                     if not remaining:
                         raise
                 await trio.sleep(min(NEXT_LEADER_SECONDS, remaining))

@@ -27,7 +27,7 @@ class ServiceActions:
         if not is_local:
             try:
                 self._node.replica.require_leader()
-            except (NotLeader, NoLeader, NotInitialized):
+            except NotLeader, NoLeader, NotInitialized:
                 if _asks_for_the_leader(request):
                     raise
                 is_local = True

@@ -52,7 +52,7 @@ def seconds_of(instant: str) -> float:
         moment = datetime.fromisoformat(instant)
         if moment.tzinfo is not None:
             return moment.timestamp()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         pass
     hint = "write a time with its zone, such as 2026-12-22T09:00:00Z"
     raise InvalidArgument(f"{quoted(instant)} is not a valid time", hint=hint)

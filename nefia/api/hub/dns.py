@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from ipaddress import ip_address
+from ipaddress import IPv6Address, ip_address
 from typing import Annotated, Self, TypeAlias
 
 from msgspec import Meta, Struct, field
@@ -53,9 +53,9 @@ def parse_ip(text: str) -> str:
     except ValueError:
         hint = "write one such as 10.99.0.53, without a port or a prefix"
         raise InvalidArgument(f"{quoted(text)} is no IP address", hint=hint) from None
-    if ip.version == 6 and ip.ipv4_mapped:
+    if isinstance(ip, IPv6Address) and ip.ipv4_mapped:
         return parse_ip(str(ip.ipv4_mapped))
-    needs_scope = ip.version == 6 and (ip.is_link_local or ip.scope_id)
+    needs_scope = isinstance(ip, IPv6Address) and (ip.is_link_local or ip.scope_id)
     if ip.is_unspecified or ip.is_multicast or needs_scope:
         raise InvalidArgument(f"{quoted(text)} is not the address of one host for all nodes")
     return str(ip)

@@ -7,11 +7,9 @@ and its name in `PeerSetting`. An empty value means that the setting is not give
 
 from __future__ import annotations
 
-from typing import Any, TypeVar, get_args
+from typing import Any, get_args
 
 from nefia.api.hub.tunnels import Client, Peer, PeerSetting, TunnelAdd, TunnelSet
-
-T = TypeVar("T", bound=type)
 
 PLAIN_SETTINGS: tuple[str, ...] = tuple(
     [name for name in get_args(PeerSetting) if name not in (*Client.__struct_fields__, "expires")]
@@ -22,7 +20,7 @@ def plain_settings(holder: object) -> dict[str, Any]:
     return {name: getattr(holder, name) for name in PLAIN_SETTINGS}
 
 
-def has_plain_settings(kind: T) -> T:
+def has_plain_settings[T: type](kind: T) -> T:
     """Make the import of a class fail unless it has a field for each of the settings."""
     if missing := [name for name in PLAIN_SETTINGS if not hasattr(kind, name)]:
         raise TypeError(f"{kind.__name__} lacks the peer's settings {missing}")

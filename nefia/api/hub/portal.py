@@ -9,7 +9,7 @@ the visitor may see. Other errors are for the log.
 from __future__ import annotations
 
 import re
-from typing import Annotated, Literal, Self, TypeAlias, TypeVar
+from typing import Annotated, Literal, Self, TypeAlias
 
 from msgspec import Meta, Struct
 
@@ -38,8 +38,6 @@ from nefia.api.hub.tunnels import (
 )
 from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Duration, Name, NextCursor
 from nefia.base import errors
-
-R = TypeVar("R")
 
 MAX_CONNECTIONS = 32
 """The most connections to the portal's socket. Each has one request in flight."""
@@ -233,13 +231,13 @@ class PortalOptions(Params):
     settings, with the same id and sign-in is not made again."""
 
 
-class PortalRequest(Request[R]):
+class PortalRequest[R](Request[R]):
     access = Access.PORTAL
     options = PortalOptions
     members_may_ask = False
 
 
-class WithSecret(PortalRequest[R]):
+class WithSecret[R](PortalRequest[R]):
     """A request with the secret of a link or a sign-in. An unknown link gets `not_found`, and an
     unknown sign-in `not_signed_in`. An action for administrators refuses others with
     `permission`."""
@@ -471,7 +469,7 @@ class PortalAddDevice(WithSecret[Handout]):
         return self
 
 
-class OnDevice(WithSecret[R]):
+class OnDevice[R](WithSecret[R]):
     """A request about one peer. For staff, a peer of somebody else is `not_found`. A change of a
     `locked` peer is refused with `permission`."""
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from enum import IntEnum, auto
-from typing import Any, ClassVar, Literal, Self, TypeAlias, TypeVar
+from typing import Any, ClassVar, Literal, Self, TypeAlias
 
 import msgspec
 from msgspec import Struct
@@ -12,7 +12,6 @@ from nefia.api.remarks.worded import Worded
 from nefia.base.text import first_sentence
 
 Level: TypeAlias = Literal["fault", "warning", "ignored", "notice", "cause"]
-R = TypeVar("R", bound="Remark")
 
 
 class Impact(IntEnum):
@@ -161,7 +160,7 @@ class Coded(Struct):
     data: dict[str, Any] = {}
     """The fields that the reference lists for the code."""
 
-    def read(self, kind: type[R]) -> R | None:
+    def read[R: "Remark"](self, kind: type[R]) -> R | None:
         """Return the data if the code is that of `kind`, and the data fit it."""
         try:
             return msgspec.convert(self.data, kind) if self.code == kind.code() else None

@@ -109,7 +109,7 @@ class Load:
         cpu_begun = time.process_time()
         try:
             self._run(begun)
-        except (OSError, EOFError):
+        except OSError, EOFError:
             self.error = OutcomeUnknown(
                 f"the connection broke off; {self.outstanding} requests may still be done"
             )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 from msgspec.structs import asdict, astuple, replace
@@ -28,8 +28,6 @@ from nefia.cli.options import (
     yes_option,
 )
 from nefia.cli.output import Spinner, joined, label_of, line, note, show, show_data, show_table
-
-R = TypeVar("R")
 
 member_id = argument_or_option("id", "The member's id.", key="node_id", complete=node_ids)
 reason_option = click.option(
@@ -83,7 +81,7 @@ def add_peer(
     line(f"{node_id} at {request.addr} {done}.")
 
 
-def _change(setup: Setup, request: MemberChange[R], *, if_needed: bool) -> Answer[R]:
+def _change[R](setup: Setup, request: MemberChange[R], *, if_needed: bool) -> Answer[R]:
     """Send a membership change. With `if_needed`, forward it to the leader, and retry it.
 
     That option is for playbooks, which know neither who leads nor whether a parallel run is

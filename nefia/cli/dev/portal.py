@@ -13,7 +13,7 @@ import signal
 from collections.abc import Callable, Sequence
 from ipaddress import ip_interface
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from attrs import frozen
 
@@ -31,8 +31,6 @@ from nefia.config.parsing.services_block import services_in
 from nefia.config.parsing.writer import with_services
 from nefia.config.tunnel.template import tunnel_text
 from nefia.tls.tunnel_keys import new_private_key, public_key_of
-
-R = TypeVar("R")
 
 TUNNEL = "nefia-demo"
 PORTAL = "portal"
@@ -125,7 +123,7 @@ def _runs(services: Sequence[Any]) -> bool:
     return any(each.name == PORTAL and each.state == "running" for each in services)
 
 
-def _ask(
+def _ask[R](
     cluster: Supervisor, request: Request[R], is_done: Callable[[R], bool] = lambda _: True
 ) -> R:
     """Repeat a request until its answer is as wanted. Raises ServiceFailed after a while."""

@@ -98,7 +98,7 @@ def _everybody(setup: Setup) -> list[Person]:
 def _effects(setup: Setup, dry_run: PersonMove) -> Regroupings:
     try:
         return setup.call(dry_run).regroupings
-    except (Conflict, InvalidArgument):  # The leader will refuse the move, and say why.
+    except Conflict, InvalidArgument:  # The leader will refuse the move, and say why.
         return ()
 
 

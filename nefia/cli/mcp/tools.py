@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from functools import partial
 from inspect import Parameter, Signature
-from typing import Annotated, Any, Literal, Protocol, TypeAlias, TypeVar, Unpack
+from typing import Annotated, Any, Literal, Protocol, TypeAlias, Unpack
 
 import trio
 from attrs import define, field, frozen
@@ -34,13 +34,11 @@ CHANGE_SECONDS = 30.0
 SLOW_SECONDS = 150.0
 """Longer than the most that the leader takes to add a node and let it catch up."""
 
-R = TypeVar("R")
-
 
 class Admin(Protocol):
     """The command line's access to the daemon. The methods block, and raise NefiaError."""
 
-    def answer(self, request: Request[R], **options: Unpack[CallOptions]) -> Answer[R]:
+    def answer[R](self, request: Request[R], **options: Unpack[CallOptions]) -> Answer[R]:
         """Ask the daemon. A follower forwards a read, unless `consistency` is "local"."""
         ...
 
@@ -71,7 +69,7 @@ class DaemonGateway:
     adds_devices: bool = False
     _slots: trio.CapacityLimiter = field(factory=lambda: trio.CapacityLimiter(MAX_CALLS_AT_ONCE))
 
-    async def ask(self, request: Request[R], **options: Unpack[CallOptions]) -> Answer[R]:
+    async def ask[R](self, request: Request[R], **options: Unpack[CallOptions]) -> Answer[R]:
         self.require(type(request))
         seconds = READ_SECONDS if request.reads_only else CHANGE_SECONDS
         options.setdefault("timeout", SLOW_SECONDS if request.is_slow else seconds)
@@ -101,7 +99,7 @@ class DaemonGateway:
                 hint="ask the operator to make this change",
             )
 
-    async def _in_thread(self, call: Callable[[], R]) -> R:
+    async def _in_thread[R](self, call: Callable[[], R]) -> R:
         """Run `call` in a thread. If the caller is cancelled, the thread runs until its timeout."""
         return await trio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=self._slots)
 

@@ -23,7 +23,6 @@ from nefia.base.errors import InvalidArgument, NefiaError, TooLarge
 from nefia.cli.completion import queue_names, task_ids
 from nefia.cli.framework import NefiaCommand, Setup, given, pass_setup
 from nefia.cli.options import (
-    F,
     api_duration,
     argument_or_option,
     changing,
@@ -51,7 +50,7 @@ def _show_state(answer: Answer[api.OneTask]) -> None:
     show(answer, f"Task {task.id} is {task.state}{when}.")
 
 
-def _duration_option(name: str, meaning: str) -> Callable[[F], F]:
+def _duration_option[F: Callable[..., Any]](name: str, meaning: str) -> Callable[[F], F]:
     return click.option(name, metavar="DURATION", callback=api_duration, help=meaning)
 
 
@@ -165,7 +164,7 @@ def fail(setup: Setup, /, **params: Any) -> None:
     _show_state(setup.answer(api.QueueFail(**given(params))))
 
 
-def _one_or_all(*states: api.State) -> Callable[[F], F]:
+def _one_or_all[F: Callable[..., Any]](*states: api.State) -> Callable[[F], F]:
     """Add the parameters that select one task, or all tasks in one of `states`."""
     task_id = click.argument(
         "task_id", metavar="[ID]", required=False, shell_complete=task_ids(states[0])
@@ -173,7 +172,7 @@ def _one_or_all(*states: api.State) -> Callable[[F], F]:
     return lambda function: task_id(_in_state(*states)(function))
 
 
-def _in_state(*states: api.State) -> Callable[[F], F]:
+def _in_state[F: Callable[..., Any]](*states: api.State) -> Callable[[F], F]:
     """Add the options that select all tasks in one of `states`."""
     parameters = (
         click.option("--state", type=click.Choice(states), help="Select all tasks in this state."),

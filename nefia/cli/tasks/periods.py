@@ -71,7 +71,7 @@ def latest_end(key: str) -> float | None:
             first_day = datetime(int(year), int(number), 1)
         start = first_day.replace(tzinfo=LAST_ZONE).timestamp()
         return calendar_period(start, "week" if is_week else "month", LAST_ZONE).end
-    except (ValueError, OverflowError):  # Users may write any key.
+    except ValueError, OverflowError:  # Users may write any key.
         return None
 
 

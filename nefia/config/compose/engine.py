@@ -12,14 +12,12 @@ import socket
 import time
 from contextlib import closing
 from functools import lru_cache
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote, urlencode
 
 from msgspec import Struct, ValidationError, convert, field
 
 from nefia.config.schema.compose import SOCKET
-
-T = TypeVar("T")
 
 ANSWER_SECONDS = 3.0
 INFO_SECONDS = 60
@@ -94,7 +92,7 @@ class ListedContainer(Struct, rename="pascal"):
     names: list[str] | None = None
 
 
-def get(kind: type[T], path: str, **query: str) -> T | None:
+def get[T](kind: type[T], path: str, **query: str) -> T | None:
     """Return the answer, or None if there is no such object. Raises DockerFailed."""
     answer = _request("GET", _url(path, query))
     try:

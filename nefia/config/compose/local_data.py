@@ -45,7 +45,7 @@ def likely_places(service: ComposeConfig) -> list[str]:
     """Return the names of the `undeclared` places, or none if they cannot be found out. Blocks."""
     try:
         return [each.name for each in undeclared(service, recent_project(service))]
-    except (ProjectInvalid, DockerFailed):
+    except ProjectInvalid, DockerFailed:
         return []
 
 

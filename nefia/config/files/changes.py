@@ -169,11 +169,11 @@ def owners_of(path: Path, entry: Entry) -> tuple[int, int]:
     """Return this machine's numbers for the owners of an entry. Raises Permission."""
     try:
         uid = int(entry.user) if entry.user.isdecimal() else pwd.getpwnam(entry.user).pw_uid
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise _missing_owner(path, "user", entry.user) from None
     try:
         gid = int(entry.group) if entry.group.isdecimal() else grp.getgrnam(entry.group).gr_gid
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise _missing_owner(path, "group", entry.group) from None
     if not _may_chown_to(uid, gid):
         raise Permission(

@@ -119,6 +119,6 @@ def _of_user(entry: Entry, user: str) -> int:
     try:
         gids = os.getgrouplist(user, pwd.getpwnam(user).pw_gid)
         is_member = grp.getgrnam(entry.group).gr_gid in gids
-    except (KeyError, ValueError):  # This machine lacks the user or the group.
+    except KeyError, ValueError:  # This machine lacks the user or the group.
         return _of_everybody(entry)
     return _group_digit(entry) if is_member else _others_digit(entry)

@@ -13,11 +13,9 @@ from collections.abc import Callable, Hashable, Iterable, Iterator
 from functools import lru_cache
 from itertools import islice
 from pathlib import Path
-from typing import TypeVar, cast
+from typing import cast
 
 from nefia.config.files.sets import BYTECODE, MAX_ENTRIES
-
-T = TypeVar("T")
 
 SETTLED_SECONDS = 2.0
 """A file that is younger may change again without another ctime, since that clock is coarse."""
@@ -26,7 +24,7 @@ KEPT_SECONDS = 60
 MAX_REMEMBERED = 256
 
 
-def remembered(paths: Iterable[str], read: Callable[..., T], *arguments: Hashable) -> T:
+def remembered[T](paths: Iterable[str], read: Callable[..., T], *arguments: Hashable) -> T:
     """Return `read(*arguments)`, from an earlier call if nothing at or below `paths` has changed.
 
     The result must be small, and must not be changed. Blocks.

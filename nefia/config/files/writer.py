@@ -123,7 +123,7 @@ def _ask(request: Request) -> None:
             connection.shutdown(socket.SHUT_WR)
             with connection.makefile("rb") as stream:
                 refusal = msgspec.json.decode(stream.read(MAX_ANSWER_BYTES))
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             raise Permission(
                 "nefia-files@.service has ended without an answer",
                 changed=False if request.is_check else "unknown",
@@ -161,7 +161,7 @@ def serve(config_path: Path, state_dir: str | None, given: BinaryIO, answer: Bin
 def _decode(data: bytes) -> Request:
     try:
         return msgspec.msgpack.decode(data, type=Request)
-    except (ValueError, msgspec.DecodeError, RecursionError):
+    except ValueError, msgspec.DecodeError, RecursionError:
         raise InvalidArgument(
             "nefia-files@.service does not understand the request",
             hint="if nefia was upgraded, restart the daemon",

@@ -70,7 +70,7 @@ def read_ca(path: Path) -> str:
     pem = clean_pem(content).decode("ascii", "ignore")
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=pem)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         raise TLSFailed(f"{path} {keystore.why_not_pem(content, 'certificate')}") from None
     return pem
 

@@ -96,7 +96,7 @@ class PushPlan:
         try:
             text = with_services_of(current_text(config), services)
             return cls(text, files, bundle.mode, sets, directory_of(config))
-        except (YAMLError, ValueError, TypeError, AttributeError, LookupError, RecursionError):
+        except YAMLError, ValueError, TypeError, AttributeError, LookupError, RecursionError:
             # The parser's own message would quote a line, which may hold a secret.
             _load(config, config.path)
             raise InvalidConfiguration(
@@ -138,7 +138,7 @@ class PushPlan:
         text = current_text(config)
         try:
             services_in(text)
-        except (YAMLError, ValueError, RecursionError):
+        except YAMLError, ValueError, RecursionError:
             _load(config, config.path)  # Its message quotes no secret.
             raise InvalidConfiguration(f"{config.path} is not valid YAML") from None
         mode = read_files(config, [config.path])[config.path].mode

@@ -80,7 +80,7 @@ class PushStore:
         try:
             record = json.loads(self._read(INSTALLED) or b"")
             return Version(int(record["version"]), bytes.fromhex(record["digest"]))
-        except (ValueError, TypeError, KeyError):
+        except ValueError, TypeError, KeyError:
             return Version()
 
     def installed_ns(self) -> int:

@@ -184,7 +184,7 @@ def _operand(text: str) -> str | int | float | bool | None:
     """Return `text` as a JSON number, boolean or null if it is one, and otherwise unchanged."""
     try:
         value = json.loads(text, parse_constant=lambda _: text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return text
     if isinstance(value, float) and value in (float("inf"), float("-inf")):
         return text

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import TypeAlias, TypeVar
+from typing import TypeAlias
 
 from attrs import frozen
 
 from nefia.config.schema.service_base import ServiceBase
 from nefia.config.schema.top_level import Config
 
-S = TypeVar("S", bound=ServiceBase)
 Messages: TypeAlias = Iterator[str]
 
 
@@ -37,6 +36,6 @@ def duplicates(values: Iterable[tuple[int, str]]) -> dict[int, int]:
     return repeats
 
 
-def services_of_kind(config: Config, kind: type[S]) -> list[tuple[int, S]]:
+def services_of_kind[S: ServiceBase](config: Config, kind: type[S]) -> list[tuple[int, S]]:
     """Return the services of one kind, each with its index in the list."""
     return [(n, each) for n, each in enumerate(config.services) if isinstance(each, kind)]

@@ -57,6 +57,6 @@ def _do_units_hide_homes() -> bool:
         shown = subprocess.run(
             argv, capture_output=True, text=True, timeout=ASK_SECONDS, check=True
         )
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return False
     return "yes" in shown.stdout.split()

@@ -54,5 +54,5 @@ def faults(config: Config) -> list[ListensOnLoopback]:
 def system_look_up(host: str) -> list[str]:
     try:
         return [str(each[4][0]) for each in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return []

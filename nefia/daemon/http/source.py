@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from contextlib import suppress
-from typing import TypeVar
 
 import trio
 from msgspec import Struct
@@ -24,8 +23,6 @@ from nefia.api.queue import MAX_PAGE_QUEUES, QueueCounts, QueueStats
 from nefia.api.services import ServiceStatus
 from nefia.api.status import Status
 from nefia.base.errors import NefiaError, OutcomeUnknown
-
-R = TypeVar("R")
 
 ANSWER_SECONDS = 3.0
 """The timeout of one request. A follower waits up to a second for a silent leader's members."""
@@ -71,7 +68,7 @@ class Source:
         self._overview = Overview()
         self._fetched_at = -CACHE_SECONDS
 
-    async def ask(self, request: Request[R], consistency: str = "local") -> R:
+    async def ask[R](self, request: Request[R], consistency: str = "local") -> R:
         """Return the result, redacted. `consistency` is for a read. Raises NefiaError."""
         options: dict[str, object] = {}
         if isinstance(request, Read):
@@ -95,7 +92,7 @@ class Source:
     async def _fetch(self) -> Overview:
         problems: list[str] = []
 
-        async def part(request: Request[R]) -> R | None:
+        async def part[R](request: Request[R]) -> R | None:
             try:
                 return await self.ask(request)
             except NefiaError as error:

@@ -73,7 +73,7 @@ def hub_in(path: Path) -> TunnelFile:
     """Read a tunnel's file. Raises OSError, which is OwnerUnknown if it is lost or wrong."""
     try:
         return read_tunnel_file(path)
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         raise OwnerUnknown(f"{path} is missing or has a mistake") from None
 
 

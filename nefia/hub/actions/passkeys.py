@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import trio
 from msgspec.structs import replace
@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from nefia.hub.people.webauthn import RelyingParty
 
 KEY_BYTES = 32
-
-T = TypeVar("T")
 
 
 class PasskeyActions:
@@ -89,7 +87,7 @@ class PasskeyActions:
             raise refusal("no_passkey")
         return None
 
-    async def _as_party(self, work: Callable[[RelyingParty], T]) -> T:
+    async def _as_party[T](self, work: Callable[[RelyingParty], T]) -> T:
         """Work in a thread, since the first call has to import the library."""
         url = self._grants.portal()[0].url
         now = self._hubs.now()

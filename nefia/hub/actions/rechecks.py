@@ -24,7 +24,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Collection, Iterator
 from contextlib import suppress
-from typing import TypeVar
 
 import trio
 from attrs import Factory, define
@@ -48,8 +47,6 @@ from nefia.state.records import Identity
 from nefia.state.tunnels.rule import standing
 
 MAX_CAUSE_CHARACTERS = 400
-
-F = TypeVar("F", bound=Finding)
 
 
 @define
@@ -102,7 +99,7 @@ class Findings:
     def forget(self, who: Identity) -> None:
         self.by_person.pop(who, None)
 
-    def of_kind(self, kind: type[F]) -> dict[Identity, F]:
+    def of_kind[F: Finding](self, kind: type[F]) -> dict[Identity, F]:
         return {who: each for who, each in self.by_person.items() if isinstance(each, kind)}
 
 

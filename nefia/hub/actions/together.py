@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from hashlib import sha256
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from attrs import frozen
@@ -37,8 +37,6 @@ from nefia.state.records import AnswerOutcome, Denial, Grant, Outcome, Refusal, 
 from nefia.state.tunnels.peers import Tunnels
 from nefia.state.tunnels.people import People
 from nefia.state.tunnels.together import rehearse
-
-T = TypeVar("T")
 
 
 @frozen
@@ -130,12 +128,12 @@ class Attempt:
     def is_repeat(self) -> bool:
         return self.hubs.node.machine.remembers(self.request_id)
 
-    def first_answer(self, kind: type[T]) -> T | None:
+    def first_answer[T](self, kind: type[T]) -> T | None:
         """Return the answer that an earlier attempt has committed, if there is one."""
         outcome = self.hubs.node.machine.first_outcome(self.request_id, ChangeTogether(self.asked))
         return None if outcome is None else _answer_in(outcome, kind)
 
-    async def commit(self, plan: Plan, answer: T) -> T:
+    async def commit[T](self, plan: Plan, answer: T) -> T:
         """Make the change, and return `answer`. A repeat changes nothing, and gets the first."""
         happenings = [*plan.events, *plan.openings] if plan.events else []
         events = tuple(map(self.hubs.node.history.command_for, happenings[-MAX_EVENTS:]))
@@ -169,13 +167,13 @@ async def commit_with_history(
     return outcome
 
 
-def _unless_denied(result: T | Refusal | Denial) -> T:
+def _unless_denied[T](result: T | Refusal | Denial) -> T:
     if isinstance(result, Denial):
         raise refusal(result.reason)
     return unless_refused(result)
 
 
-def _answer_in(outcome: object, kind: type[T]) -> T:
+def _answer_in[T](outcome: object, kind: type[T]) -> T:
     answered = _unless_denied(outcome)
     assert isinstance(answered, AnswerOutcome)
     return msgspec.json.decode(answered.answer, type=kind)

@@ -20,7 +20,7 @@ from __future__ import annotations
 import math
 from collections.abc import Hashable
 from enum import Enum, auto
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from attrs import define, field, frozen
 
@@ -43,8 +43,6 @@ SCAN_TARGETS = 24
 """A source that waits for this many different hosts or ports of a network is scanning it."""
 SAME_SECONDS = 0.1
 """The kernel's clock is coarse, so two readings of one packet's time differ by less than this."""
-
-K = TypeVar("K")
 
 
 class Failures(NamedTuple):
@@ -130,7 +128,7 @@ class _Waiting:
         self.tries = [at for at in self.tries if at >= since]
 
 
-def _note(times: dict[K, float], key: K, at: float, most: int) -> None:
+def _note[K](times: dict[K, float], key: K, at: float, most: int) -> None:
     """Store the key's newest time. If there is no room, the oldest key goes."""
     times[key] = max(at, times.get(key, at))
     if len(times) > most:

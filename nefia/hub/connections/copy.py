@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Mapping
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import msgspec
 from msgspec import Meta, Struct
@@ -24,7 +24,6 @@ BATCH_SIZE = 250
 """The most changes in a batch. A standby takes about 4 ms for them, and then reads heartbeats."""
 MAX_BATCH_BYTES = 64 * 1024
 
-T = TypeVar("T")
 _Count = Annotated[int, Meta(ge=0)]
 
 
@@ -49,7 +48,7 @@ class Receipt(Struct, array_like=True):
     """The connections that the copy has now."""
 
 
-def _form(kind: type[T]) -> Form[T]:
+def _form[T](kind: type[T]) -> Form[T]:
     decoder = msgspec.msgpack.Decoder(kind)
 
     def decode(data: bytes) -> T:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing
 from itertools import islice
-from typing import TypeVar
 
 import trio
 
@@ -15,8 +14,6 @@ from nefia.linux.netlink import NETLINK_ROUTE, Address, Netlink
 
 DATAGRAMS_AT_ONCE = 16
 """Each change to a thread and back may wait for a core."""
-
-T = TypeVar("T")
 
 
 class Kernel:
@@ -42,7 +39,7 @@ class Kernel:
                     await take([it for it, _ in changes_in(data) if it.is_labelled])
                     await trio.lowlevel.checkpoint()
 
-    async def _change(self, change: Callable[[Conntrack], T]) -> T:
+    async def _change[T](self, change: Callable[[Conntrack], T]) -> T:
         def work() -> T:
             with closing(Conntrack()) as conntrack:
                 return change(conntrack)

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import Counter, OrderedDict
 from collections.abc import Callable
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from nefia.hub.connections.connection import Connection, Devices, Path, destination_of, source_of
 from nefia.linux.netlink import Address
@@ -30,8 +30,6 @@ CROWDED = 3 / 4
 """With the conntrack table this full, the devices above their cap are refused."""
 NEARLY_FULL = 7 / 8
 """With the table this full of entries that the kernel would keep, all devices are refused."""
-
-K = TypeVar("K")
 
 
 class Caps(NamedTuple):
@@ -210,7 +208,7 @@ class Ledger:
                 del self._waiting[connection.device]
 
 
-def _count_down(counts: Counter[K], key: K) -> None:
+def _count_down[K](counts: Counter[K], key: K) -> None:
     counts[key] -= 1
     if not counts[key]:
         del counts[key]

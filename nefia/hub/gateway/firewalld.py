@@ -125,7 +125,7 @@ class Firewalld:
         answer = await self.run(("busctl", "--auto-start=no", "--json=short", "--", *call), "")
         try:
             return next(iter(json.loads(answer)["data"]), None) if answer.strip() else None
-        except (ValueError, KeyError):
+        except ValueError, KeyError:
             raise OSError(f"busctl's answer to {name} is not JSON") from None
 
 

@@ -26,7 +26,6 @@ from collections.abc import (
 from contextlib import suppress
 from functools import partial
 from itertools import batched
-from typing import TypeVar
 
 import trio
 from attrs import evolve, field, frozen
@@ -46,7 +45,6 @@ USUAL_MTU = ETHERNET_MTU - OVERHEAD_BYTES
 BATCH_PEERS = 200
 """wireguard-go takes no other command while it adds peers, and needs 60 ms for this many."""
 
-T = TypeVar("T")
 AfterBatch = Callable[[], Awaitable[None]]
 
 _PEER_FIELDS = 8
@@ -455,7 +453,7 @@ def _is_equivalent(given: WireguardPeer | None, peer: WireguardPeer) -> bool:
     return given is peer or (given is not None and evolve(given, name=peer.name) == peer)
 
 
-async def _in_thread(work: Callable[[], T]) -> T:
+async def _in_thread[T](work: Callable[[], T]) -> T:
     """Keep the event loop free: with 10,000 peers, it would miss its heartbeats."""
     return await trio.to_thread.run_sync(work, abandon_on_cancel=True)
 

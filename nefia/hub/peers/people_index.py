@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cached_property
-from typing import TypeAlias, TypeVar
+from typing import TypeAlias
 
 from attrs import frozen
 from msgspec.structs import replace
@@ -21,8 +21,6 @@ from nefia.state.records import Grant, GrantKind, Identity, PeerProfile, Person,
 from nefia.state.tunnels import rule
 from nefia.state.tunnels.peers import Tunnels
 
-K = TypeVar("K")
-T = TypeVar("T")
 Device: TypeAlias = tuple[TunnelPeer, PeerProfile]
 
 
@@ -142,7 +140,7 @@ def cursor_of(person: Person) -> str:
     return f"{person.name.casefold()} {person.id}"
 
 
-def _grouped(items: Iterable[T], key: Callable[[T], K]) -> dict[K, list[T]]:
+def _grouped[T, K](items: Iterable[T], key: Callable[[T], K]) -> dict[K, list[T]]:
     groups: defaultdict[K, list[T]] = defaultdict(list)
     for item in items:
         groups[key(item)].append(item)

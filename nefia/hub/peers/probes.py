@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from ipaddress import ip_interface
-from typing import TypeVar
 
 import trio
 from attrs import evolve, frozen
@@ -24,8 +23,6 @@ from nefia.state.tunnels.validation import overlap
 
 MAX_PROBES = 8
 """The most tests that run at a time in one tunnel."""
-
-T = TypeVar("T")
 
 
 @frozen
@@ -80,7 +77,7 @@ class Probes:
         peers = (*(each.peer for each in self._current()), *self.on_link.values())
         return frozenset(each.ip.packed for peer in peers for each in peer.allowed_ips)
 
-    def hidden_in(self, by_key: Mapping[str, T]) -> Mapping[str, T]:
+    def hidden_in[T](self, by_key: Mapping[str, T]) -> Mapping[str, T]:
         """Return what was read from the link, without the probes."""
         if not self.on_link:
             return by_key

@@ -118,7 +118,7 @@ def _refusing() -> Iterator[None]:
     """The library's parsers raise all kinds of exceptions for a malformed answer."""
     try:
         yield
-    except (NefiaError, MemoryError):
+    except NefiaError, MemoryError:
         raise
     except Exception as error:
         _log.info("passkey_refused", cause=printable(repr(error), MAX_CAUSE_CHARACTERS))

@@ -8,7 +8,6 @@ from collections.abc import Iterator, Mapping
 from contextlib import closing
 from ipaddress import IPv4Address, IPv6Address, ip_interface, ip_network
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 from msgspec import Struct
@@ -20,8 +19,6 @@ from nefia.config.tunnel.client_routes import EVERYTHING
 from nefia.hub.wg_easy import nat, server
 from nefia.hub.wg_easy.server import Client, Keepalive, Key, Mtu, Port, Server
 from nefia.state.tunnels.validation import is_endpoint
-
-S = TypeVar("S", bound=Struct)
 
 _IGNORED = re.compile(r"\w*id|name|\w+_at|private_key|device|enabled|(default_)?(j_\w+|[ish]\d)")
 """The columns that need not be read; the last are AmneziaWG's. Any other may be a restriction."""
@@ -119,7 +116,7 @@ def read(path: Path, environment: Mapping[str, str]) -> Server:
     )
 
 
-def _rows(db: sqlite3.Connection, table: str, kind: type[S]) -> Iterator[S]:
+def _rows[S: Struct](db: sqlite3.Connection, table: str, kind: type[S]) -> Iterator[S]:
     query = "SELECT name FROM sqlite_master WHERE type = 'table' AND name = ?"
     if not db.execute(query, [table]).fetchone():
         raise ValueError(f"it has no {table}")
@@ -135,7 +132,7 @@ def _rows(db: sqlite3.Connection, table: str, kind: type[S]) -> Iterator[S]:
             raise ValueError(f"in {row.get('name', 'wg0')!r} of {table}: {error}") from None
 
 
-def _only(db: sqlite3.Connection, table: str, kind: type[S]) -> S:
+def _only[S: Struct](db: sqlite3.Connection, table: str, kind: type[S]) -> S:
     if len(rows := [*_rows(db, table, kind)]) != 1:
         raise ValueError(f"{table} has {len(rows)} rows instead of one")
     return rows[0]

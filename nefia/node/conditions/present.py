@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from hashlib import blake2b
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -18,8 +18,6 @@ from nefia.state.limits import MAX_CODED_CHARACTERS
 MAX_NAME_CHARACTERS = 64
 CUTS = ((400, 20), (200, 10), (100, 5), (MAX_NAME_CHARACTERS, 2))
 """How many characters of each text, and items of each list, are kept. `fitted` tries each pair."""
-
-C = TypeVar("C", bound=ConditionChange)
 
 
 def located(condition: Coded, reporter: str, *, is_lasting: bool) -> LocatedCondition:
@@ -43,7 +41,7 @@ def _name(text: str) -> str:
     return "".join(filter(str.isprintable, text))[: MAX_NAME_CHARACTERS - len(digest)] + digest
 
 
-def fitted(change: C) -> C:
+def fitted[C: ConditionChange](change: C) -> C:
     """Return the change with its texts and lists cut until it fits into an event's detail."""
     whole = msgspec.to_builtins(change)
     for characters, items in ((MAX_CODED_CHARACTERS, MAX_CODED_CHARACTERS), *CUTS):

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import msgspec
 from msgspec import Meta, Struct
@@ -36,8 +36,6 @@ LIMIT_KEY = "max age"
 MAX_RECORDED = 30
 LAST_UTC_MS = 253_402_300_799_000
 """The end of the year 9999. A later time could not be formatted."""
-
-T = TypeVar("T")
 
 
 class _Moment(Struct, frozen=True):
@@ -82,7 +80,7 @@ class _Record:
         return next((each for each in self.made if each.sha256 == sha256), None)
 
 
-def _decoded(lease: ServiceLease, name: str, kind: type[T]) -> Iterator[T]:
+def _decoded[T](lease: ServiceLease, name: str, kind: type[T]) -> Iterator[T]:
     """Yield the values under `name`. A malformed value is skipped, or every status would fail."""
     for value in lease.remembered(name).values():
         with suppress(msgspec.DecodeError):

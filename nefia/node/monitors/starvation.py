@@ -58,7 +58,7 @@ def read_scheduled() -> Scheduled:
     try:
         ran_ns, queued_ns, *_ = Path("/proc/thread-self/schedstat").read_bytes().split()
         return Scheduled(int(ran_ns) / 1e9, int(queued_ns) / 1e9)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return Scheduled()
 
 

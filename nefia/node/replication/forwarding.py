@@ -17,7 +17,7 @@ import trio
 from attrs import frozen
 from msgspec import Raw
 
-from nefia.api.action import R, Request
+from nefia.api.action import Request
 from nefia.api.legacy.requests import needing_upgrade
 from nefia.base.caller import caller_user, set_caller
 from nefia.base.clock import NodeClock, sleep
@@ -120,12 +120,12 @@ class Forwarder:
         calls.serve(ACTION, perform)
         calls.serve(WAITING_CLAIM, perform)
 
-    async def ask(self, node_id: str, request: Request[R], timeout_seconds: float) -> R:
+    async def ask[R](self, node_id: str, request: Request[R], timeout_seconds: float) -> R:
         """Have a member perform `request`. Raises its error, and like `Calls.ask`."""
         line = await self._calls.ask(node_id, ACTION, _one(_fields(request)), timeout_seconds)
         return request.result_of(_decode_with_upgrade_hint(node_id, line))
 
-    async def ask_leader(self, request: Request[R], timeout_seconds: float | None = None) -> R:
+    async def ask_leader[R](self, request: Request[R], timeout_seconds: float | None = None) -> R:
         """Like `forward`, for a request of nefia's own."""
         return request.result_of(await self.forward(_fields(request), timeout_seconds))
 
@@ -293,7 +293,7 @@ def _split_batch_answer(answer: bytes, request_ids: Sequence[str]) -> list[Raw |
             if memoryview(result)[0] != ord("{"):
                 raise ValueError("the result is not a JSON object")
             results.append(result)
-        except (ValueError, msgspec.MsgspecError, RecursionError):
+        except ValueError, msgspec.MsgspecError, RecursionError:
             # The line has an error, or is unusual. The slower decoder tells which.
             try:
                 results.append(Raw(json.dumps(result_of(line, request_id or None)).encode()))

@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Generic, TypeVar
-
 import trio
 from outcome import Error, Value
 
-T = TypeVar("T")
 
-
-class Promise(Generic[T]):
+class Promise[T]:
     """Only the first result counts; later ones are ignored."""
 
     def __init__(self) -> None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
 from functools import partial
-from typing import TypeVar, assert_never
+from typing import assert_never
 
 import structlog
 import trio
@@ -71,7 +71,6 @@ _log = structlog.get_logger("nefia.node")
 
 Lead = Callable[[int], Awaitable[None]]
 SendTo = Callable[[SendSnapshot], Awaitable[None]]
-T = TypeVar("T")
 
 
 class Replica:
@@ -175,7 +174,7 @@ class Replica:
         """Step down in the next pass, if this node leads. By default the best voter follows."""
         self.post(lambda now: self.raft.resign(now, reason, successor, extra_seconds))
 
-    async def ask(self, action: Callable[[float], T]) -> T:
+    async def ask[T](self, action: Callable[[float], T]) -> T:
         """Like `post`, but wait for the action and return its result or raise its error."""
         promise: Promise[T] = Promise()
 

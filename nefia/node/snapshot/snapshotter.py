@@ -212,7 +212,7 @@ class Snapshotter:
             while records := encoder.next_chunk():
                 await writer.add(records)
             info = await writer.finish(encoder.kinds)
-        except (DiskFailed, MachineFailed, MemoryError):
+        except DiskFailed, MachineFailed, MemoryError:
             await writer.abandon()
             raise
         self._covered_bytes = applied_bytes

@@ -125,7 +125,7 @@ class Collector:
             if kept.number in missing and await on_disk(_is_wanted, history, kept):
                 try:
                     data = await self._bundles.fetch_from(peer, kept.version)
-                except (NotFound, Permission):  # Its copy is damaged. Its others may be whole.
+                except NotFound, Permission:  # Its copy is damaged. Its others may be whole.
                     continue
                 await on_disk(history.add, kept, data)
         missing &= await self._missing()

@@ -135,7 +135,7 @@ async def ask(node: Node, peer: str, request: Request, seconds: float) -> Answer
     """Send a request to another member. Raises its error, and like `Calls.ask`."""
     try:
         return await node.calls.ask(peer, CALLS[type(request)], request, seconds)
-    except (UnknownCall, NotMember):
+    except UnknownCall, NotMember:
         raise Permission(
             f"{peer} does not accept configuration pushes",
             hint="it must be a daemon with TLS, and know this node as a member",

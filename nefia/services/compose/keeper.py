@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import structlog
 import trio
@@ -29,8 +28,6 @@ from nefia.config.schema.compose import ComposeConfig
 from nefia.services import systemd_units
 from nefia.services.compose import containers, gates
 from nefia.services.compose.containers import Container
-
-T = TypeVar("T")
 
 POLL_SECONDS = 1.0
 MAX_THREADS = 32
@@ -67,7 +64,7 @@ class ProjectKeeper:
     def remarks(self) -> list[Remark]:
         return [remark for of_service in self._remarks.values() for remark in of_service.values()]
 
-    async def in_thread(self, function: Callable[..., T], *arguments: object) -> T:
+    async def in_thread[T](self, function: Callable[..., T], *arguments: object) -> T:
         call = partial(function, *arguments)
         return await trio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=self._threads)
 

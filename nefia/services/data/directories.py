@@ -22,14 +22,11 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cache, partial
 from pathlib import Path
-from typing import TypeVar
 
 from attrs import frozen
 
 from nefia.base import linux
 from nefia.config.data_places import Place
-
-T = TypeVar("T")
 
 TOKEN_BYTES = 16
 _TOKEN_FILE = re.compile(r"\.nefia-[0-9a-f]{32}")
@@ -73,13 +70,13 @@ def _opened(path: str, flags: int, directory: int | None = None) -> Iterator[int
         os.close(descriptor)
 
 
-def _in_share(path: str, act: Callable[[int], T]) -> T:
+def _in_share[T](path: str, act: Callable[[int], T]) -> T:
     """Call `act` with the share's descriptor."""
     with _opened(path, os.O_PATH | os.O_DIRECTORY) as directory:
         return _as_root_or_owner(directory, act)
 
 
-def _as_root_or_owner(directory: int, act: Callable[[int], T]) -> T:
+def _as_root_or_owner[T](directory: int, act: Callable[[int], T]) -> T:
     """NFS usually refuses root, but admits the directory's owner."""
     try:
         return act(directory)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
 
 import trio
 
@@ -15,8 +14,6 @@ from nefia.base.threads import in_thread
 from nefia.config import ServiceConfig
 from nefia.config.data_places import Place, local_directories, places_of
 from nefia.services.data import directories
-
-T = TypeVar("T")
 
 LOOK_SECONDS = 5.0
 DIGEST_SECONDS = 6 * 3600.0
@@ -54,7 +51,7 @@ class Disk:
     async def digest(self, path: str) -> str:
         return await in_thread(directories.digest, path, trio.from_thread.check_cancelled)
 
-    async def _look(self, path: str, function: Callable[[], T]) -> T:
+    async def _look[T](self, path: str, function: Callable[[], T]) -> T:
         with self._clock.deadline_scope(self._clock.now() + LOOK_SECONDS):
             return await in_thread(function, limiter=self._threads[path])
         raise Permission(f"its file system has not answered within {LOOK_SECONDS:g} s")

@@ -26,7 +26,7 @@ import signal
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 import structlog
@@ -137,7 +137,7 @@ class GuardClient:
         self._pid: int | None = None
         """The PID of the current guard, from its hello until it is lost."""
         self._state = GuardState(GuardLost(_STARTING))
-        self.services: dict[str, ExternalService[ServiceConfig]] = {}
+        self.services: dict[str, ExternalService[Any]] = {}
         """The service that was last started under each name, which gets the guard's messages."""
         self.started: dict[str, ServiceConfig] = {}
         """The services that the guard was asked to run and that may not be gone, by name."""
@@ -219,7 +219,7 @@ class GuardClient:
     async def lost(self) -> GuardLost:
         return await self._state.wait_until_lost()
 
-    def service(self, config: ServiceConfig) -> ExternalService[ServiceConfig]:
+    def service(self, config: ServiceConfig) -> ExternalService[Any]:
         make = kind_of(config).guarded
         assert make is not None, "this kind runs inside the daemon"
         return make(self)

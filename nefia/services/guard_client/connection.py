@@ -218,7 +218,7 @@ def connect_guard(state_dir: Path) -> GuardConnection | None:
     connection.setblocking(False)
     try:
         connection.connect(str(state_dir / SOCKET_NAME))
-    except (FileNotFoundError, ConnectionRefusedError):
+    except FileNotFoundError, ConnectionRefusedError:
         connection.close()
         return None
     except OSError as error:

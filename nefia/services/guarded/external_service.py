@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Generic, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 import trio
 from attrs import evolve
@@ -52,8 +52,6 @@ from nefia.services.phases import OPERATOR_RESTARTS, OPERATOR_STOPS
 if TYPE_CHECKING:
     from nefia.services.compose.keeper import ProjectKeeper
 
-T = TypeVar("T")
-C = TypeVar("C", bound=ServiceConfig, covariant=True)
 
 POLL_SECONDS = 3.0
 """The pause between checks of a tunnel's interface, and of the guard's last status."""
@@ -68,7 +66,7 @@ class GuardLink(Protocol):
 
     state_dir: Path
     units: systemd_units.Units
-    services: dict[str, ExternalService[ServiceConfig]]
+    services: dict[str, ExternalService[Any]]
     started: dict[str, ServiceConfig]
     remains: dict[str, Remains]
     promotions: Promotions
@@ -84,7 +82,7 @@ class GuardLink(Protocol):
     async def sleep(self, seconds: float) -> None: ...
 
 
-class ExternalService(Generic[C]):
+class ExternalService[C: ServiceConfig]:
     """A `Service` that the guard runs. `services.kinds` chooses among the subclasses."""
 
     runs_scripts = False
@@ -203,7 +201,7 @@ class ExternalService(Generic[C]):
         self._intended = await self._file_digests()  # Only a reload asks.
         return self._intended.items() <= self._files.items()
 
-    async def _read(self, read: Callable[..., T], *arguments: object) -> T:
+    async def _read[T](self, read: Callable[..., T], *arguments: object) -> T:
         """Call `read` in a thread, since disks and user directories may hang."""
         return await trio.to_thread.run_sync(
             read, *arguments, abandon_on_cancel=True, limiter=self._reads
@@ -285,10 +283,7 @@ class AddressService(ExternalService[AddressConfig]):
         return replace(self.detail, addresses=self.config.all_addresses)
 
 
-P = TypeVar("P", CommandConfig, HookConfig)
-
-
-class ProgramService(ExternalService[P]):
+class ProgramService[P: (CommandConfig, HookConfig)](ExternalService[P]):
     """The operator's own commands, which run under an account."""
 
     runs_scripts = True
@@ -464,7 +459,7 @@ class UnitService(ExternalService[SystemdConfig]):
         files = await self._file_digests()
         try:
             why_not = await systemd_units.reload(self.config.unit)
-        except (ServiceFailed, trio.Cancelled):
+        except ServiceFailed, trio.Cancelled:
             self._is_outdated |= not files.items() <= self._files.items()
             raise
         if why_not is None:

@@ -120,7 +120,7 @@ def id_of(message: str | bytes) -> str | None:
         return None
     try:
         found = _decode_id(message).id
-    except (msgspec.MsgspecError, UnicodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeError, RecursionError:
         return None
     return found[:MAX_ID_CHARACTERS] if found else None
 

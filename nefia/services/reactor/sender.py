@@ -172,7 +172,7 @@ class Sender:
             raise _why_unreachable(error) from None
         except ConnectionClosed as closed:
             raise _TryNextNode(_why_closed(closed)) from None
-        except (msgspec.MsgspecError, UnicodeDecodeError):
+        except msgspec.MsgspecError, UnicodeDecodeError:
             raise _TryNextNode("its answer is not JSON") from None
         try:
             self._check_answer(answer)

@@ -49,7 +49,7 @@ def decode_detail(
         return Undescribed(kind, detail)
     try:
         what = detail_decoder().decode(detail)
-    except (msgspec.MsgspecError, RecursionError):
+    except msgspec.MsgspecError, RecursionError:
         return Undescribed(kind, detail)
     return what if what.stored_kind == kind else Undescribed(kind, detail)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Container, Mapping
 from collections.abc import Set as AbstractSet
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import msgspec
 from attrs import evolve, field, frozen
@@ -194,16 +194,13 @@ class PlacementState:
         return [each.without(node_ids).stored_for(name) for name, each in found]
 
 
-T = TypeVar("T", Strikes, Attempts, tuple[str, ...])
-
-
 def text_of(value: Strikes | Attempts | tuple[str, ...]) -> str:
     return msgspec.json.encode(value).decode()
 
 
-def _read(text: str, kind: type[T], default: T) -> T:
+def _read[T: (Strikes, Attempts, tuple[str, ...])](text: str, kind: type[T], default: T) -> T:
     """Decode the output of `text_of`. Invalid text, from a faulty member, gives `default`."""
     try:
         return msgspec.json.decode(text, type=kind)
-    except (msgspec.MsgspecError, RecursionError):
+    except msgspec.MsgspecError, RecursionError:
         return default

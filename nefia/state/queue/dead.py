@@ -45,7 +45,7 @@ def exit_code_of(done: Task) -> int:
     """
     try:
         return msgspec.json.decode(done.result, type=_Result).exit_code
-    except (msgspec.DecodeError, UnicodeError):  # Other workers store what they like.
+    except msgspec.DecodeError, UnicodeError:  # Other workers store what they like.
         return 0
 
 

@@ -5,7 +5,7 @@ Each outcome is encoded with its tag first, and a tag is never reused.
 
 from __future__ import annotations
 
-from typing import ClassVar, TypeAlias, TypeVar
+from typing import ClassVar, TypeAlias
 
 from nefia.api.hub.portal import Reason
 from nefia.base.errors import BY_CODE, InvalidArgument, NefiaError
@@ -22,8 +22,6 @@ from nefia.state.records.record import (
 from nefia.state.records.tunnels import TunnelPeer
 from nefia.state.records.work import Session, Task, TaskState
 from nefia.state.validation import between
-
-_T = TypeVar("_T")
 
 OUTCOME_OVERHEAD_BYTES = 512
 """The overhead of a remembered outcome, and of each task in it. Names are shared, not copied."""
@@ -149,7 +147,7 @@ class KvOutcome(Value, frozen=True, tag=20):
     version: int
 
 
-def unless_refused(result: _T | Refusal) -> _T:
+def unless_refused[T](result: T | Refusal) -> T:
     """Return the result, or raise a refusal as its NefiaError."""
     if isinstance(result, Refusal):
         raise result.to_error()

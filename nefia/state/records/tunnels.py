@@ -79,7 +79,7 @@ class TunnelPeer(TunnelRecord, frozen=True):
     def level_of_values(self) -> int:
         try:
             self.check(level=2)
-        except (InvalidArgument, TooLarge):
+        except InvalidArgument, TooLarge:
             return max(3, Record.level_of_values(self))
         return Record.level_of_values(self)
 

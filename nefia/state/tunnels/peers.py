@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from heapq import merge
 from itertools import pairwise
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 from sortedcontainers import SortedList
@@ -75,8 +75,6 @@ from nefia.state.tunnels.validation import (
     is_host,
     span_of,
 )
-
-T = TypeVar("T", bound=TunnelRecord)
 
 
 class _Index:
@@ -170,7 +168,7 @@ class Tunnels:
             store = indexed.get(type(record), self.of(type(record)).store)
             store(record)
 
-    def of(self, kind: type[T]) -> KeyedTable[T]:
+    def of[T: TunnelRecord](self, kind: type[T]) -> KeyedTable[T]:
         """Return the table of this class. Peers, profiles and grants have indexes beside theirs."""
         return self._tables[kind]
 

@@ -17,7 +17,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import structlog
 
@@ -58,8 +57,6 @@ READ_BUFFER_BYTES = 1024 * 1024
 _ID = re.compile(r"[0-9]+-[0-9]+")
 _UNUSABLE = (FileNotFoundError, errors.DataDamaged, errors.NewerFormat, errors.Undecodable)
 _log = structlog.get_logger("nefia.storage")
-
-T = TypeVar("T")
 
 
 class _Descriptor:
@@ -265,7 +262,7 @@ class SnapshotDirectory:
         except FileNotFoundError:
             raise gone(info) from None
 
-    def restore(self, info: SnapshotInfo, build: Build[T]) -> T:
+    def restore[T](self, info: SnapshotInfo, build: Build[T]) -> T:
         where = self.place_of(info) / DATA_FILE
 
         def read() -> T:
@@ -283,7 +280,7 @@ class SnapshotDirectory:
 
         return self.read(read, where)
 
-    def read(self, read: Callable[[], T], path: Path) -> T:
+    def read[T](self, read: Callable[[], T], path: Path) -> T:
         """Return `read()`. Raises DataDamaged if the disk works but has lost these data."""
         try:
             return files.read_with_retry(read, path.parent)
@@ -408,7 +405,7 @@ class FileSnapshots:
         assert self._opened is not None, "not opened yet"
         return self._opened
 
-    async def do(self, job: Callable[[], T]) -> T:
+    async def do[T](self, job: Callable[[], T]) -> T:
         """Run `job` in the thread and return its result. OSError becomes DiskFailed."""
         try:
             return await self._thread.run(job)
@@ -428,7 +425,7 @@ class FileSnapshots:
         data = await self.do(partial(self._directory.open_data, info))
         return _FileReader(self, self._directory, info, data)
 
-    async def restore(self, info: SnapshotInfo, build: Build[T]) -> T:
+    async def restore[T](self, info: SnapshotInfo, build: Build[T]) -> T:
         return await self.do(lambda: self._directory.restore(info, build))
 
     async def set_aside(self, info: SnapshotInfo) -> None:

@@ -10,7 +10,7 @@ import gc
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from nefia.state.consistency import checked
 from nefia.storage.snapshot.format import KindSize, Records, SnapshotInfo, SnapshotOrigin
@@ -18,9 +18,8 @@ from nefia.storage.snapshot.format import KindSize, Records, SnapshotInfo, Snaps
 MAX_SET_ASIDE = 2
 """How many corrupt snapshots are kept, and how many discarded ones."""
 
-T = TypeVar("T")
 
-Build = Callable[[Records], T]
+type Build[T] = Callable[[Records], T]
 """Builds a value from the records of a snapshot, which come in the order of writing."""
 
 
@@ -69,7 +68,7 @@ class SnapshotStore(Protocol):
         """Raises NotFound if it has been pruned or set aside meanwhile."""
         ...
 
-    async def restore(self, info: SnapshotInfo, build: Build[T]) -> T:
+    async def restore[T](self, info: SnapshotInfo, build: Build[T]) -> T:
         """Return `build(records)`. Raises NotFound if the snapshot was pruned or set aside
         meanwhile.
 

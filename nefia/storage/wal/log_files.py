@@ -579,7 +579,7 @@ class LogFiles:
         """
         try:
             self._make_spare(0)
-        except (OSError, MemoryError):
+        except OSError, MemoryError:
             self._spare_refused = True
 
     def _make_spare(self, needed_bytes: int) -> None:

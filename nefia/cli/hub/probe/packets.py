@@ -10,7 +10,7 @@ import os
 import socket
 import time
 from collections.abc import Callable
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from nefia.hub.dns import messages
 from nefia.hub.dns.messages import DNS_PORT, Resolved, parse_answer
@@ -23,8 +23,6 @@ CONNECT_SECONDS = 5.0
 """Longer than the 3 s after which a router says that a host does not answer ARP."""
 MAX_PACKET_BYTES = 65_535
 SMALL_PACKET_BYTES = 84
-
-T = TypeVar("T")
 
 
 def resolve(server: str, name: str, version: int) -> Resolved:
@@ -83,7 +81,7 @@ def _checksum(packet: bytes) -> bytes:
     return (0xFFFF - total).to_bytes(2)
 
 
-def _exchange(
+def _exchange[T](
     sock: socket.socket, request: bytes, attempts: int, parse: Callable[[bytes], T | None]
 ) -> T:
     """Send the request until `parse` accepts a packet."""

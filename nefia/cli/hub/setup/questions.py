@@ -6,7 +6,6 @@ import re
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 import click
 from attrs import define
@@ -24,8 +23,6 @@ from nefia.config.tunnel.client_routes import is_within
 
 RAFT_PORT = 9700
 _TUNNEL_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}")
-
-T = TypeVar("T")
 
 
 def has_terminal() -> bool:
@@ -164,7 +161,7 @@ class Answers:
         """Return `--name=value` for each of these options that has a value."""
         return [f"{_flag(name)}={value}" for name in names if (value := getattr(self, name))]
 
-    def _get(
+    def _get[T](
         self, name: str, question: str, parse: Callable[[str], T], proposed: str | None = None
     ) -> T:
         """Parse an option, or else ask until the answer is right. `parse` raises ValueError."""

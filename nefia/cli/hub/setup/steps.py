@@ -10,7 +10,7 @@ from contextlib import ExitStack, redirect_stderr, redirect_stdout
 from copy import copy
 from io import StringIO
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -44,8 +44,6 @@ from nefia.tls.keystore import replace_file, write_file
 USUAL_NODES = ("node-1", "node-2", "node-3")
 LOG_RETENTION = "30d"
 BY_PUSH = "leave the option out; to change a hub, edit nefia.yaml and run nefia config push"
-
-S = TypeVar("S")
 
 
 def set_up(setup: Setup, answers: Answers) -> None:
@@ -166,7 +164,7 @@ def _is_member(config: Config) -> bool:
     return bool(config.cluster.peers or cluster_of(config.data_dir))
 
 
-def _service(config: Config | None, kind: type[S]) -> S | None:
+def _service[S](config: Config | None, kind: type[S]) -> S | None:
     services = config.services if config else ()
     return next((each for each in services if isinstance(each, kind)), None)
 

@@ -14,7 +14,7 @@ from nefia.api.hub import tunnels as api
 from nefia.api.hub.plain_settings import PLAIN_SETTINGS
 from nefia.api.values import Duration
 from nefia.cli.completion import peer_names, service_names
-from nefia.cli.options import F, api_duration
+from nefia.cli.options import api_duration
 from nefia.config.tunnel.client_routes import EVERYTHING
 
 NEVER = "never"
@@ -29,12 +29,12 @@ service_option = click.option(
 peer_argument = click.argument("name", shell_complete=peer_names)
 
 
-def _all_of(*options: Callable[[F], F]) -> Callable[[F], F]:
+def _all_of[F: Callable[..., Any]](*options: Callable[[F], F]) -> Callable[[F], F]:
     """Combine options. The help lists them in this order."""
     return lambda function: functools.reduce(lambda f, add: add(f), reversed(options), function)
 
 
-def list_option(
+def list_option[F: Callable[..., Any]](
     name: str, metavar: str, parse: Callable[[str], object], meaning: str
 ) -> Callable[[F], F]:
     """Declare an option that may be repeated, or have several values with commas.
@@ -70,7 +70,7 @@ def with_days(context: click.Context, option: click.Parameter, text: str | None)
         ) from None
 
 
-def period_option(name: str, meaning: str) -> Callable[[F], F]:
+def period_option[F: Callable[..., Any]](name: str, meaning: str) -> Callable[[F], F]:
     """Declare an option that takes a duration or `never`, which `settings` turns into `unset`."""
 
     def value(context: click.Context, option: click.Parameter, text: str | None) -> object:
@@ -79,12 +79,14 @@ def period_option(name: str, meaning: str) -> Callable[[F], F]:
     return click.option(name, metavar="DURATION", callback=value, help=meaning)
 
 
-def valid_option(default: str) -> Callable[[F], F]:
+def valid_option[F: Callable[..., Any]](default: str) -> Callable[[F], F]:
     meaning = f"How long the link works, instead of {default}."
     return click.option("--valid", metavar="DURATION", callback=with_days, help=meaning)
 
 
-def settings(names: Any, *others: Callable[[F], F], unset: str = "") -> Callable[[F], F]:
+def settings[F: Callable[..., Any]](
+    names: Any, *others: Callable[[F], F], unset: str = ""
+) -> Callable[[F], F]:
     """Add the options for a client's configuration, and `others`.
 
     `names` is the Literal of all these settings. The function gets `client` and `unset` as the API

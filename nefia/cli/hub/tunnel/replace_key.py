@@ -67,7 +67,7 @@ def replace_key(setup: Setup, service: str, yes: bool, dry_run: bool, resume: bo
         _write(path, _with_new_key(_read(path)))
     try:
         _push_and_reseal(setup, config, service, path)
-    except (NefiaError, KeyboardInterrupt):
+    except NefiaError, KeyboardInterrupt:
         note(
             f"{path} has the new key, but the work is not finished. No secret is lost. Run nefia "
             f"tunnel replace-key --service {service} --resume on this node."

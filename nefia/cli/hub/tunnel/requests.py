@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TypeVar
 
 from msgspec import UNSET
 
@@ -20,8 +19,6 @@ from nefia.cli.framework import Setup, with_retries
 from nefia.cli.hub.regrouping import note_regroupings
 from nefia.cli.output import note
 
-R = TypeVar("R")
-
 PORTAL_DOWN = "The portal is not running, so the link does not work yet. See nefia service list."
 NOT_IN_EFFECT = (
     "The hub has not applied this yet. Run nefia cluster status on the leader for the cause."
@@ -33,7 +30,7 @@ def describe_hub(setup: Setup, service: str) -> api.Hub:
     return with_retries(lambda: setup.call(request), setup.timeout).hub
 
 
-def send(setup: Setup, request: Change[R]) -> Answer[R]:
+def send[R](setup: Setup, request: Change[R]) -> Answer[R]:
     """Make a change with retries, since another run would generate another key."""
     attempt = partial(setup.answer, request, request_id=new_request_id())
     return with_retries(attempt, setup.timeout, decisive=(Conflict,))

@@ -58,7 +58,7 @@ def passage(saved: str, query: Query) -> Passage:
 
     try:
         return path.follow(steps_of, INPUT, _VERDICTS[policies[INPUT]])
-    except (LookupError, ValueError):
+    except LookupError, ValueError:
         return Passage.UNKNOWN
 
 
