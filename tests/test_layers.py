@@ -146,6 +146,8 @@ LATE_IMPORTS = (
 )
 """Commands that do more than ask a daemon import these only when they run."""
 CLI_IMPORTS = ("nefia.admin.client", "nefia.config", "nefia.base.errors", "nefia.base.text")
+WITH_LAZY_CODE = ("nefia.cli", "nefia.config")
+"""These may call what they import lazily. The daemon reads its configuration in a thread."""
 SLOW_IMPORTS = frozenset(
     {
         "trio",
@@ -224,11 +226,39 @@ def import_cycle(graph: dict[str, set[str]]) -> list[str]:
 
 
 def import_graph() -> dict[str, set[str]]:
-    """Imports inside functions and for type checking count too."""
-    return {
+    """Lazy imports, and those inside functions, count too. The public names do not."""
+    graph = {
         module: {other for name in imported(tree_of(path)) if (other := module_of(name))}
         for module, path in MODULES.items()
     }
+    return graph | {"nefia": set()}
+
+
+def lazy_names(tree: ast.Module) -> set[str]:
+    lazy = (node for node in tree.body if getattr(node, "is_lazy", False))
+    return {name.asname or name.name.partition(".")[0] for node in lazy for name in node.names}
+
+
+def names_in(nodes: Iterable[ast.AST]) -> set[str]:
+    return {each.id for node in nodes for each in ast.walk(node) if isinstance(each, ast.Name)}
+
+
+def names_outside_annotations(node: ast.AST) -> Iterator[str]:
+    if isinstance(node, ast.Name):
+        yield node.id
+    annotations = (getattr(node, "annotation", None), getattr(node, "returns", None))
+    for child in ast.iter_child_nodes(node):
+        if child not in annotations:
+            yield from names_outside_annotations(child)
+
+
+def lazy_names_of_fields(tree: ast.Module) -> set[str]:
+    """Return the lazy names that a class may load when it reads its annotations, as attrs does."""
+    if "__future__.annotations" in imported(tree):
+        return set()
+    classes = (node for node in ast.walk(tree) if isinstance(node, ast.ClassDef))
+    fields = (each for node in classes for each in node.body if isinstance(each, ast.AnnAssign))
+    return lazy_names(tree) & names_in(each.annotation for each in fields)
 
 
 def impurities(tree: ast.AST, allowed: Iterable[str]) -> list[str]:
@@ -252,6 +282,7 @@ def uses_of_trio_time(tree: ast.AST) -> list[str]:
 
 def test_imports_go_down() -> None:
     found = {module: upward_imports(module, tree_of(path)) for module, path in MODULES.items()}
+    del found["nefia"]  # It lists the public names, and imports none before its use.
     assert {module: names for module, names in found.items() if names} == {}
 
 
@@ -320,6 +351,22 @@ def test_the_command_line_imports_no_slow_package() -> None:
     loaded = set(done.stdout.split())
     assert "nefia.cli.root" in loaded
     assert loaded & SLOW_IMPORTS == set()
+
+
+def test_the_daemon_and_the_guard_use_lazy_imports_only_in_annotations() -> None:
+    """A first use would block their loop, and would read whichever version is on disk by then."""
+    found = {
+        module: lazy_names(tree_of(path)) & {*names_outside_annotations(tree_of(path))}
+        for module, path in MODULES.items()
+        if package_of(module) not in WITH_LAZY_CODE
+    }
+    assert {module: names for module, names in found.items() if names} == {}
+
+
+def test_no_class_loads_a_lazy_import_by_its_fields() -> None:
+    """Import the name at once, or give the module `from __future__ import annotations`."""
+    found = {module: lazy_names_of_fields(tree_of(path)) for module, path in MODULES.items()}
+    assert {module: names for module, names in found.items() if names} == {}
 
 
 def test_every_top_level_package_has_a_layer() -> None:
@@ -393,6 +440,14 @@ class TestTheseTestsNotice:
 
     def test_waiting_forever_is_no_use_of_time(self) -> None:
         assert uses_of_trio_time(ast.parse("trio.sleep_forever()")) == []
+
+    def test_a_lazy_import_that_is_called(self) -> None:
+        tree = ast.parse("lazy from a import B, c\ndef f(x: B) -> B: return c(x)")
+        assert lazy_names(tree) & {*names_outside_annotations(tree)} == {"c"}
+
+    def test_a_lazy_import_in_a_field(self) -> None:
+        tree = ast.parse("lazy from a import B, C\nclass D:\n b: B\n def f(self, c: C): ...")
+        assert lazy_names_of_fields(tree) == {"B"}
 
     def test_an_import_cycle(self) -> None:
         assert import_cycle({"a": {"b"}, "b": {"c"}, "c": {"a"}}) != []

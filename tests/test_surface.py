@@ -108,10 +108,6 @@ def test_the_documented_commands_are_accepted():
 
 
 def test_the_public_names_are_declared_alike_everywhere():
-    stub = (ROOT / "nefia" / "__init__.pyi").read_text()
-    typed = re.findall(r"(?m)^from nefia\.\S+ import \w+ as (\w+)", stub)
-    assert sorted(typed) == nefia.__all__
-    assert [name for name in dir(nefia) if name[0] != "_"] == sorted([*typed, "errors", "logs"])
     assert [getattr(nefia, name).__name__ for name in nefia.__all__] == nefia.__all__
     page = (ROOT / "docs/reference/stability.md").read_text()
     assert [name for name in nefia.__all__ if f"`{name}`" not in page] == []

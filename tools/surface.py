@@ -67,7 +67,7 @@ def find(*paths: str) -> Any:
 
 
 def python_names() -> Iterator[str]:
-    for name in nefia._HOMES:  # type: ignore[attr-defined]
+    for name in nefia.__all__:
         yield from _object(f"nefia.{name}", getattr(nefia, name))
 
 

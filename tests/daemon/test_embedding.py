@@ -423,9 +423,10 @@ def test_a_program_keeps_its_configuration_of_structlog(workdir: Path) -> None:
 
 
 def test_names_are_there_and_typed() -> None:
-    stub = ast.parse((ROOT / "nefia" / "__init__.pyi").read_text())
-    typed = {alias.asname for n in stub.body if isinstance(n, ast.ImportFrom) for alias in n.names}
-    assert typed == {*vars(nefia)["_HOMES"], *vars(nefia)["_MODULES"]}
+    source = ast.parse((ROOT / "nefia" / "__init__.py").read_text())
+    imports = [node for node in source.body if isinstance(node, ast.Import | ast.ImportFrom)]
+    typed = {alias.asname or alias.name for node in imports for alias in node.names}
+    assert typed == {*nefia.__all__, "errors", "logs"}
     for name in typed:
         assert getattr(nefia, str(name)) is not None
     with pytest.raises(AttributeError):
