@@ -191,4 +191,4 @@ async def test_an_operator_cannot_move_the_services_to_a_replica(site, nodes):
         await nodes.ask("n1", "transfer_leader", to="n2")
     with pytest.raises(CannotServe) as refused:
         await nodes.ask("n1", "drain", id="n1")
-    assert "give its role to another node" in refused.value.hint
+    assert "patronictl switchover" in refused.value.hint
