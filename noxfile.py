@@ -1,7 +1,5 @@
 """Sessions for developers: `nox -l` lists them, `nox -s lint -- --fix` passes arguments on."""
 
-from __future__ import annotations
-
 import sys
 
 import nox

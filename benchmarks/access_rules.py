@@ -7,8 +7,6 @@ hub within the call that sends it. The rounds of all hubs are interleaved. Loadi
 holds nftables' lock, so run nothing else meanwhile.
 """
 
-from __future__ import annotations
-
 import argparse
 import socket
 import time

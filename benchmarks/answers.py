@@ -8,8 +8,6 @@ all that 0.4.0 has there. The rounds of all hubs are interleaved. For whole idle
 `python -m benchmarks.idle --before bda0c918`.
 """
 
-from __future__ import annotations
-
 import argparse
 import socket
 import time

@@ -12,8 +12,6 @@ of nefia is a container with its version's units, the load is another unit in on
 keepalived has a session of its own, as systemd would give it.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -9,8 +9,6 @@ what valgrind counts instead, which a busy machine does not change but which lea
 and takes minutes.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -17,8 +17,6 @@ and `queues` a table of task queues (`queues`). `nox -s compare -- OPTIONS` inst
 `sustained` runs only if it is named, since each of its cases takes ten minutes or more.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import statistics

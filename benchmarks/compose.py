@@ -7,8 +7,6 @@ timeouts. Each round also restarts a copy of the project with Compose alone. At 
 the processor time that watching an idle project costs.
 """
 
-from __future__ import annotations
-
 import statistics
 import sys
 import time

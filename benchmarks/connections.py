@@ -9,8 +9,6 @@ the longest time in which nothing arrived, TCP's back-off included. The idle con
 another hub serves, so they count as survivors but have no pause.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import signal

@@ -6,8 +6,6 @@ It needs root, Podman and pebble. The hubs are those of the manual's first pages
 two units together stand for the container.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 from collections.abc import Callable

@@ -16,8 +16,6 @@ the loop device with a node's state completes no write, and nefia gets two chang
 last line says how long nefia waited for a CPU, which adds to every silence.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import signal

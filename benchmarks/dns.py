@@ -4,8 +4,6 @@ One hub moves with DNS and without it in turn. The laptop pings it and asks it e
 needs root, WireGuard, dnsmasq and dig.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

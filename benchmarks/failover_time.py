@@ -3,8 +3,6 @@
 python -m benchmarks.failover_time [--trials 20] [--tls]
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import tempfile

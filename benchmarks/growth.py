@@ -9,8 +9,6 @@ which compress to half. Bytes written are the process's `write_bytes`, which lea
 system's journal.
 """
 
-from __future__ import annotations
-
 import argparse
 import socket
 import statistics

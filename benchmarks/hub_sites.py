@@ -5,8 +5,6 @@ handshake, so a new hub calls them all. All but the client have left, and must n
 `takeover` has devices that answer.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from ipaddress import IPv4Address
 from pathlib import Path

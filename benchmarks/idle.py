@@ -17,8 +17,6 @@ Without the kernel's WireGuard module the hub runs on wireguard-go. It is shown,
 nefia's sum. The module's own cost would not be counted either.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -10,8 +10,6 @@ The last column is the longest time for which the large hub's daemon answered no
 `--cpu` gives the CPU time of all processes instead of the wall time, for a machine that is busy.
 """
 
-from __future__ import annotations
-
 import argparse
 import signal
 import statistics

@@ -7,8 +7,6 @@ take turns, and the table has the medians of their ratios. It exits with 1 if on
 Writes carry a request id, as those of `nefia.Client` do, and a put is fenced.
 """
 
-from __future__ import annotations
-
 import argparse
 import secrets
 import socket

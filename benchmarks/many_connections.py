@@ -12,8 +12,6 @@ runs with a masquerade rule. The exit status is 1 if the load has caused a failo
 has lost the connections.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import signal

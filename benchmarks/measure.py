@@ -1,7 +1,5 @@
 """Measure one cluster under load, and describe the machine that it ran on."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import platform

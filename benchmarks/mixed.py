@@ -3,8 +3,6 @@
 python -m benchmarks.mixed [--rounds 3] [--seconds 5]
 """
 
-from __future__ import annotations
-
 import argparse
 import tempfile
 import time

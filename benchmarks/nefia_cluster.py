@@ -1,7 +1,5 @@
 """Real nefia daemons on loopback, as a cluster to measure."""
 
-from __future__ import annotations
-
 import json
 import math
 import secrets

@@ -1,7 +1,5 @@
 """What the benchmarks of a packet's cost have in common."""
 
-from __future__ import annotations
-
 import argparse
 import socket
 import statistics

@@ -6,8 +6,6 @@ It needs root. The hubs have the default timeouts, and the tunnel has all the pe
 is loaded, but its provider is never asked.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import statistics

@@ -3,8 +3,6 @@
 It waits for its `PLAN` in the store, and leaves the median of each round there as its `RESULT`.
 """
 
-from __future__ import annotations
-
 import json
 import signal
 import statistics

@@ -6,8 +6,6 @@ are linearizable. etcd's client is the maintained fork of `etcd3`, which speaks 
 compared with etcd's put.
 """
 
-from __future__ import annotations
-
 import json
 import statistics
 import sys

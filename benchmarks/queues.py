@@ -8,8 +8,6 @@ are pushed and every worker has one, so neither the pushes nor a worker's start 
 pushes are timed last, without workers.
 """
 
-from __future__ import annotations
-
 import fcntl
 import math
 import multiprocessing

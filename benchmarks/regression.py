@@ -8,8 +8,6 @@ is worse in so many rounds that chance would explain it less than once in 40 run
 That takes at least six rounds.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import signal

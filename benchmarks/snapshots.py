@@ -6,8 +6,6 @@ probe sends a small request every 5 ms. Its longest wait includes the time that 
 from the daemon.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

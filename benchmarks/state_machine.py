@@ -6,8 +6,6 @@ It prints microseconds of CPU time, as the lowest median of several rounds, so t
 the machine matters little.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import statistics

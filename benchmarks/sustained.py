@@ -7,8 +7,6 @@ the store and reads results, and the run fails if it is refused, or if a task is
 The load then goes on while a snapshot is taken, a follower restarts, and the leader is killed.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 import time

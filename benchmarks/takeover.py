@@ -11,8 +11,6 @@ longest pauses. A lost session ends the benchmark. With --cloud, the hub's addre
 the silence counts from then.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import random

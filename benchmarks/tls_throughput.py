@@ -6,8 +6,6 @@ Both ends run in this process, over loopback TCP, with the same certificates. Ti
 and the variants take turns, so that other load matters little. Compare the ratio of the medians.
 """
 
-from __future__ import annotations
-
 import argparse
 import ssl
 import statistics

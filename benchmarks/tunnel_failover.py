@@ -7,8 +7,6 @@ version. The time runs from the fault until a client behind NAT has a session wi
 This checkout and the last release each have such a site, and their trials alternate.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import tempfile

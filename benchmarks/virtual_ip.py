@@ -10,8 +10,6 @@ between two answers. With `--idle` there is no fault and no client, and every ti
 loses the address counts as a needless failover.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import random

@@ -5,8 +5,6 @@
 Both run on three nodes with mTLS. `benchmarks.compare` has the rate of `nefia.Worker`.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import statistics

@@ -15,8 +15,6 @@ Nobody works with the other devices, but each sends one packet every 5 s. The la
 from the fault until it has a new session.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import signal

@@ -6,12 +6,11 @@ Importing it imports none of them, so that a command loads only its own module.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
-if TYPE_CHECKING:
-    from nefia.admin.actions.context import Context
-    from nefia.config import ServiceConfig
-    from nefia.services.factory import MakeExtension
+lazy from nefia.admin.actions.context import Context
+lazy from nefia.config import ServiceConfig
+lazy from nefia.services.factory import MakeExtension
 
 
 class DaemonPart(NamedTuple):

@@ -4,8 +4,6 @@ It is the real client, the daemon's parser and the real state machine, without a
 other nodes between them. So its limits, versions and errors are those of a cluster.
 """
 
-from __future__ import annotations
-
 import json
 import threading
 from typing import Any

@@ -1,7 +1,5 @@
 """Debian's libfaketime, which gives one process, OpenSSL included, another wall clock."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 LIBRARY = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)

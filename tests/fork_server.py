@@ -5,8 +5,6 @@ and a child of the test. Any other command line is executed as usual. So is ever
 server may run, as in trials and benchmarks, and in tests that are marked `executes`.
 """
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import gc

@@ -1,7 +1,5 @@
 """Checks that a program's output does not depend on the process's `str` hash seed."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

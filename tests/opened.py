@@ -1,7 +1,5 @@
 """A base class for resources of tests and benchmarks that last for a `with` block."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from contextlib import ExitStack
 from types import TracebackType

@@ -1,7 +1,5 @@
 """What the packages are made of."""
 
-from __future__ import annotations
-
 import tomllib
 
 from tests import ROOT

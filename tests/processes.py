@@ -1,7 +1,5 @@
 """Helpers for tests with real processes: free ports, and facts from /proc."""
 
-from __future__ import annotations
-
 import atexit
 import itertools
 import os

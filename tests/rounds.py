@@ -1,7 +1,5 @@
 """Counts the work in each round of the event loop, since a long round delays all other tasks."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The package's modules, as syntax trees."""
 
-from __future__ import annotations
-
 import ast
 import functools
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A kind of service is declared in one place for each process, and nothing else switches on it."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 

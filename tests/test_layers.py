@@ -1,7 +1,5 @@
 """The architecture as a test: layers, purity, injected time and cheap imports."""
 
-from __future__ import annotations
-
 import ast
 import functools
 import graphlib

@@ -1,7 +1,5 @@
 """The sdist and the wheel build, are complete, and work without the source tree."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

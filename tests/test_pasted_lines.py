@@ -4,8 +4,6 @@ A command that repairs a file is run by a real shell, and the refusal must then 
 is split by that shell, and YAML goes through the loader.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

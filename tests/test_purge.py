@@ -1,7 +1,5 @@
 """What the Debian package's purge deletes. The trial of secrets tries a real one."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

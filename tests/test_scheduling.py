@@ -1,7 +1,5 @@
 """The fixture `deterministic_scheduling` makes Trio's scheduling repeatable."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import trio

@@ -13,8 +13,6 @@
 minutes, so they are marked `trial`, and only the stage that names them runs them.
 """
 
-from __future__ import annotations
-
 import pytest
 
 ON_REAL_TIME = {"realtime", "end_to_end", "netns", "trial"}

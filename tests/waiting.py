@@ -4,8 +4,6 @@ Each wait ends as soon as its condition holds. Its limit only ends a test that h
 generous, so that a busy machine causes no failure.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time

@@ -1,7 +1,5 @@
 """Generate the reference of the admin API from its declarations: `python -m tools.admin_api`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reads the commands and their options from the parser, for the man page and the reference."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import click

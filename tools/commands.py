@@ -1,7 +1,5 @@
 """Generate the reference of all commands from the parser: `python -m tools.commands`."""
 
-from __future__ import annotations
-
 import inspect
 import re
 import sys

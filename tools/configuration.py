@@ -3,8 +3,6 @@
 `python -m tools.configuration` rewrites them in place.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from pathlib import Path

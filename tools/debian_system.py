@@ -3,8 +3,6 @@
 Each user writes into a layer above one, and so finds it fresh each time. It needs root.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """Describes the classes of `nefia.api` in Markdown: their fields, types and docstrings."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any

@@ -3,8 +3,6 @@
 A pane understands plain text and newlines, but no escape sequences.
 """
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Generates the man page from the commands: `python -m tools.manual > packaging/nefia.1`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -5,8 +5,6 @@ python -m tools.pictures [DIRECTORY]
 Run it on an idle machine, since the pictures show how long the failover took.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 from pathlib import Path

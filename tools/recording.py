@@ -7,8 +7,6 @@ timeouts. The panes show what the programs printed, at the time at which it arri
 an idle machine. If the session loses any output, nothing is written.
 """
 
-from __future__ import annotations
-
 import argparse
 import shlex
 import socket

@@ -9,8 +9,6 @@ a cluster of two daemons on loopback. So this script imports no module path that
 has.
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 import json

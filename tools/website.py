@@ -4,8 +4,6 @@ The pages link to files above docs/, so the generator gets a copy with the repos
 navigation comes from the indexes that readers of the plain Markdown use, so there is only one list.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

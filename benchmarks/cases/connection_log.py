@@ -4,8 +4,6 @@ Weeks of connections cannot be waited for. So the hub runs as a daemon that inve
 and is then restarted as an ordinary daemon on the same data.
 """
 
-from __future__ import annotations
-
 import sys
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """The features: how each fills a hub, and what is then asked through each interface."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable, Sequence

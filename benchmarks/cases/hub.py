@@ -1,7 +1,5 @@
 """One hub, with a way to call each of its interfaces."""
 
-from __future__ import annotations
-
 import json
 import re
 import resource

@@ -1,7 +1,5 @@
 """Sample data for the microbenchmarks: pushes of one 256-byte task, and their log entries."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Protocol
 

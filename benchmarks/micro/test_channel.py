@@ -1,7 +1,5 @@
 """Frames between two tasks, over a local socket pair."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """Encoding and decoding of changes, and of the messages that carry their entries."""
 
-from __future__ import annotations
-
 import pytest
 
 from benchmarks.micro.samples import BATCHES, Benchmark, batch, entries, push

@@ -1,7 +1,5 @@
 """Three cores in memory: propose, replicate, acknowledge and commit one entry."""
 
-from __future__ import annotations
-
 import pytest
 
 from benchmarks.micro.samples import BATCHES, Benchmark, batch

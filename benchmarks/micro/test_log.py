@@ -1,7 +1,5 @@
 """The in-memory log, whose cost must not depend on its length."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

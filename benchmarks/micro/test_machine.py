@@ -1,7 +1,5 @@
 """The state machine: push, claim and acknowledge, with a small and a large state behind it."""
 
-from __future__ import annotations
-
 import pytest
 
 from benchmarks.micro.samples import PAYLOAD, Benchmark

@@ -3,8 +3,6 @@
 `--basetemp` must be on a real disk, or a sync costs nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import count
 from pathlib import Path

@@ -5,8 +5,6 @@ So this module builds the HTTP/2 frames (RFC 9113) itself. Each call is a HEADER
 gRPC answers with a DATA frame only if the call succeeded.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import socket

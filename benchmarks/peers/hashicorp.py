@@ -1,7 +1,5 @@
 """hashicorp/raft on BoltDB, built from Debian's packages of both."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

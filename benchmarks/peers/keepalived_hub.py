@@ -1,7 +1,5 @@
 """Machines that run keepalived, conntrackd and wg-quick in nefia's place."""
 
-from __future__ import annotations
-
 import signal
 from ipaddress import ip_interface
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A cluster of a Raft library, whose nodes this project wraps in a minimal protocol of lines."""
 
-from __future__ import annotations
-
 import json
 import socket
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The server processes of another system, started and killed together, each with a log."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """PySyncObj: another Raft in Python. Its journal is a mapped file that is never synced."""
 
-from __future__ import annotations
-
 import sys
 from importlib.util import find_spec
 from pathlib import Path

@@ -5,8 +5,6 @@
 thread would run it, and answers leave together after each turn of it.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import socket

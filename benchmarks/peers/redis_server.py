@@ -1,7 +1,5 @@
 """One Redis that syncs every write before it answers."""
 
-from __future__ import annotations
-
 import shutil
 import socket
 from pathlib import Path

@@ -4,8 +4,6 @@ Each class sets its queue up as that project's manual does. A worker is one proc
 task at a time, and logs only warnings. The task is `job`.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import struct

@@ -4,8 +4,6 @@ A push or a write to the store also borrows a *slot* of its process, so that the
 its request id for an hour (`state.slots`).
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

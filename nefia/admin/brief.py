@@ -3,8 +3,6 @@
 `why` has the details that these lines leave out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from nefia.admin.verdict import Verdict

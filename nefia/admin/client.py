@@ -3,8 +3,6 @@
 It imports neither Trio nor the daemon, since a command must finish within 0.3 s, including imports.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

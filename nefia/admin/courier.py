@@ -9,8 +9,6 @@ time, and reports it by itself. A daemon below feature level 12 knows no `in_ord
 without it.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import os

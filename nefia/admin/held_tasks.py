@@ -14,8 +14,6 @@ it are then sent after 5 ms, and the 17 tasks behind it are returned after 30 ms
 The state decides which tasks may be claimed ahead (`state.queue.tasks.Queue.is_claimed_alone`).
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import time

@@ -11,8 +11,6 @@ An idle connection is a bare file descriptor, because a socket object of gevent 
 thread. The list of them takes no lock, since a fork could copy the lock while it is held.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from contextlib import suppress

@@ -3,8 +3,6 @@
 `nefia kv` imports this module, so it imports nothing heavy.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping
 from functools import lru_cache

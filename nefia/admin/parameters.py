@@ -6,8 +6,6 @@ rejected request, `checked` converts one parameter after the other, and words th
 in `"limit" must be an integer, not "ten"`.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterable, Mapping

@@ -4,8 +4,6 @@ msgspec decodes and checks nearly all lines. A line that it rejects goes to `par
 which accepts it after all or says what is wrong. No input makes `parse_request` raise.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from functools import cache, reduce

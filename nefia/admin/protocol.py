@@ -3,8 +3,6 @@
 This module does no I/O. `parser` turns the lines of a `LineBuffer` into requests.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import suppress

@@ -8,8 +8,6 @@ So each batch needs a slot of its own (`attempts`), which the next call may use 
 has succeeded. The state then remembers as many batches as the largest call had, whatever the rate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any, TypeAlias

@@ -6,8 +6,6 @@ Each warning, cause and event is worded again from its data (`api.public`). The 
 result are shown, so one that can quote a program must be hidden here by name.
 """
 
-from __future__ import annotations
-
 from typing import cast
 
 from msgspec.structs import replace

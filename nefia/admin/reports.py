@@ -5,8 +5,6 @@ text, with an error that says so. An error that does not fit into the state is r
 form, and below feature level 12 so is a result.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from dataclasses import dataclass

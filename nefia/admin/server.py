@@ -22,8 +22,6 @@ A client's faults and broken connections are handled here. Any exception from th
 a `NefiaError` is a bug, and stops the daemon.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import socket

@@ -1,7 +1,5 @@
 """The file of a listening socket: creating it with the right permissions, and removing it."""
 
-from __future__ import annotations
-
 import errno
 import grp
 import os

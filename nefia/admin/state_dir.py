@@ -4,8 +4,6 @@ Parsing nefia.yaml costs more than all the rest of a quick command. So the file 
 it does not mention `state_dir`, or only in a line as plain as `state_dir: /srv/nefia`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Turns errors and results into text that a task can store. A cut says how much it has left out."""
 
-from __future__ import annotations
-
 import os
 
 from nefia.base.mask import SECRET_NAME, Mask, passwords_in

@@ -9,8 +9,6 @@ child gets the default action back. The signal is blocked during the fork, becau
 a signal that reaches the child before that.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import signal

@@ -1,7 +1,5 @@
 """`nefia.Client`: the admin socket for Python programs, with types and safe retries."""
 
-from __future__ import annotations
-
 import logging
 import math
 import os

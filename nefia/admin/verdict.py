@@ -9,8 +9,6 @@ has that warning. The command line works out the verdict itself, so it needs nei
 daemon of its own version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Literal, Protocol, TypeAlias, Unpack

@@ -1,7 +1,5 @@
 """Converts records of the replicated state to the JSON objects of the admin API."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import fields
 from typing import Any

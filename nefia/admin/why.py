@@ -5,8 +5,6 @@ the caller also passes the leader's services, if it could get them, since only t
 whether they run. The module is pure and imports little, because the command line uses it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import TypeAlias
 

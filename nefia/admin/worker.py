@@ -1,7 +1,5 @@
 """`nefia.Worker`: runs a function for each task. Its `courier` claims and reports them."""
 
-from __future__ import annotations
-
 import inspect
 import logging
 import os

@@ -5,8 +5,6 @@ Their clients run on other machines and in containers, and are not trusted. Only
 in `_require_grant`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial

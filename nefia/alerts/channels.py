@@ -5,8 +5,6 @@ have several *targets*, such as mailboxes. Each attempt to send starts a *sender
 `Receipt` says which targets have the message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path

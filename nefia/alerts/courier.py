@@ -12,12 +12,10 @@ tried again for that mailbox until the next message is due. If it refuses only o
 spam filter does, it gets a *stand-in*: a harmless text that says where to look.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import count
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 import trio
@@ -39,9 +37,7 @@ from nefia.state.commands import CancelTask, NewTask, PushClusterEvent, Remember
 from nefia.state.limits import MAX_ATTEMPTS
 from nefia.state.machine import Machine
 from nefia.state.records import Task, TaskState, unless_refused
-
-if TYPE_CHECKING:
-    from nefia.services.reactor.rules import ActionRequest
+lazy from nefia.services.reactor.rules import ActionRequest
 
 FAILING_MS = 120_000
 """A channel keeps failing once a message has waited this long, and has had `FAILING_ATTEMPTS`."""

@@ -3,8 +3,6 @@
 The URL goes through a pipe, because any user can read a process's arguments.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from contextlib import suppress

@@ -3,8 +3,6 @@
 An exception's text may quote the URL or the server's answer, so none of it is passed on.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import socket

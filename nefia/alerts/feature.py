@@ -7,8 +7,6 @@ calls an outside monitor. On every server, `LostQuorum` reports that nothing can
 Alerts are not a service, because they must go out just when the services do not run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 

@@ -4,8 +4,6 @@ A site without power or uplink can send nothing. Healthchecks, Uptime Kuma and t
 when the calls stop.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import structlog

@@ -9,8 +9,6 @@ A flapping condition cannot cause a flood of corrections. No good news is sent w
 open, and a condition's return is told only once after each ordinary message.
 """
 
-from __future__ import annotations
-
 import math
 from hashlib import blake2b
 

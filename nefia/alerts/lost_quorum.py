@@ -11,8 +11,6 @@ shows that the others have worked on, it leaves the all-clear to their leader, a
 before it reports the next loss.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from contextlib import suppress

@@ -5,8 +5,6 @@ Such a mistake is named only after a failure. But if Apprise silently leaves out
 that is reported even though the mail was sent.
 """
 
-from __future__ import annotations
-
 import re
 import smtplib
 import ssl

@@ -1,7 +1,5 @@
 """A message for a person, and what makes its text harmless in a chat."""
 
-from __future__ import annotations
-
 from typing import Literal, TypeAlias
 
 from msgspec import Struct

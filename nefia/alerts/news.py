@@ -1,7 +1,5 @@
 """Picks from the history what somebody has to be told."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from attrs import frozen

@@ -3,8 +3,6 @@
 They are made from its public data alone, so that no message holds a program's output.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 

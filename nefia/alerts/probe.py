@@ -7,8 +7,6 @@ Members name only a channel to each other. A URL reaches them by a signed push a
 stolen node key cannot make them call an address of the thief's choice.
 """
 
-from __future__ import annotations
-
 import msgspec
 import trio
 

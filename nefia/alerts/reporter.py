@@ -10,8 +10,6 @@ A message can also become wrong without a new line in the history. `LastWord` re
 last message said, so that the reporter can send a *correction*.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import structlog

@@ -4,8 +4,6 @@ A mail goes to Ann and Bob, and the server accepts it only for Ann. The attempt'
 the *targets* that were reached, so the next attempt goes only to Bob.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import structlog

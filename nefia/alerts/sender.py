@@ -4,8 +4,6 @@ It loads its code as root, since nefia may be installed below /root. It then bec
 before it parses the URL or talks to any server.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import pwd

@@ -1,7 +1,5 @@
 """Finds the other members that could send an alert."""
 
-from __future__ import annotations
-
 from nefia.node.node import Node
 
 

@@ -1,7 +1,5 @@
 """Finds out what holds at the moment of a message: whether clients are served, and what's wrong."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from enum import Enum, auto
 

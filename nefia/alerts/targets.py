@@ -7,8 +7,6 @@ since the sender's process ends after one message.
 A target's name may be secret. So a target is remembered by its *mark*, a keyed hash of the name.
 """
 
-from __future__ import annotations
-
 import hmac
 import smtplib
 from collections.abc import Callable, Iterable

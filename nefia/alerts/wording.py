@@ -7,8 +7,6 @@ The news comes from the history, which lags. So the present tense is used only f
 `Situation` confirms.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple

@@ -5,8 +5,6 @@ parameters, and its docstrings are its text in the reference. The daemon's parse
 the MCP tools all go by that class.
 """
 
-from __future__ import annotations
-
 import pkgutil
 from enum import Enum
 from functools import cache

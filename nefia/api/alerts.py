@@ -1,7 +1,5 @@
 """The actions by which `nefia alerts` tests a channel on the path that real alerts take."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 from msgspec import Meta, Struct

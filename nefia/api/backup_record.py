@@ -4,8 +4,6 @@ A backup can be incomplete, as when it was made on a node without the CA key. Ea
 `Lack`. `copy` means that nobody has confirmed yet that the file has arrived in a safe place.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Literal, TypeAlias
 

@@ -1,7 +1,5 @@
 """The actions on the cluster's record of its backups."""
 
-from __future__ import annotations
-
 from typing import Annotated, Self, TypeAlias
 
 from msgspec import Meta

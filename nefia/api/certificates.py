@@ -4,8 +4,6 @@ Each member describes its own certificate and keys in a `Report`. `nefia cert ro
 all reports in a `Survey`: first to plan the rotation, and then to see who has finished it.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta, Struct

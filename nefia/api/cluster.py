@@ -1,7 +1,5 @@
 """The actions on a node and its cluster: status, members, leadership, services and snapshots."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, Self, TypeAlias, get_args
 
 from msgspec import UNSET, Meta, Struct, UnsetType

@@ -1,7 +1,5 @@
 """A condition as clients get it, and the action that lists those of the whole cluster."""
 
-from __future__ import annotations
-
 from msgspec import UNSET, UnsetType
 from msgspec.structs import asdict
 

@@ -1,7 +1,5 @@
 """The actions on the directories that hold the services' data."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta, Struct

@@ -1,7 +1,5 @@
 """Reads the docstrings of declared fields, which Python does not keep, from the source."""
 
-from __future__ import annotations
-
 import ast
 import sys
 from functools import cache

@@ -1,7 +1,5 @@
 """How well a member would lead, as the status, the members and `watch` show it."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from nefia.api.remarks import Cause, Coded, causes

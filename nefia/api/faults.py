@@ -4,8 +4,6 @@ The functions are pure, so the command line can apply them to a daemon of any ve
 the caller may pass the leader's services, since only the leader knows whether they run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TypeAlias
 

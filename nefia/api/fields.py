@@ -1,7 +1,5 @@
 """Helpers to mark the fields of this package's structs, and to find the declared subclasses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cache
 from typing import Annotated, TypeAlias, TypeVar, get_args

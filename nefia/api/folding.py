@@ -4,8 +4,6 @@ When node-3 dies, no standby is ready and the CA key is out of reach. Those are 
 but one thing to do. `status`, the portal and the verdict's next step all take it from here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

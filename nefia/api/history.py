@@ -9,8 +9,6 @@ The history stores these codes and fields, so neither may be renamed. A new even
 feature level, because the members below it could not make its sentence.
 """
 
-from __future__ import annotations
-
 from typing import Any, ClassVar, Literal, TypeAlias
 
 from msgspec import Struct, ValidationError, convert, field

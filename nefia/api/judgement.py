@@ -1,7 +1,5 @@
 """Judges whether clients are served. The verdict and the alerts both ask `judge`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 

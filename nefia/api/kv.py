@@ -4,8 +4,6 @@ A service keeps its progress there for the next leader. A write with a `term` is
 term is over, it is refused with `lease_lost`.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Self, TypeAlias
 
 from msgspec import Meta, Struct

@@ -10,8 +10,6 @@ To guard an action, add a `LossCode`, give the request a field `accept: Accept =
 `cli.confirmation.with_losses_confirmed`, and an MCP tool takes `accept`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterable
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """The members of a cluster, and the results of changing them or their leader."""
 
-from __future__ import annotations
-
 from msgspec import UNSET, Struct, UnsetType
 
 from nefia.api.eligibility import Fitness

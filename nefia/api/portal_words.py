@@ -1,7 +1,5 @@
 """A condition's title and fact as the portal shows them."""
 
-from __future__ import annotations
-
 from nefia.api.conditions import Condition
 from nefia.api.public import public_fact, public_title
 from nefia.api.remarks.causes import IsDrained

@@ -7,8 +7,6 @@ default. A reader never sees `HIDDEN` in a sentence: "web failed" does without i
 sentence that lacks a name gives way to its title.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """The actions of `nefia config`. Those of a push need a signature that only it can make."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from nefia.api.action import Local, Params, Read, ReadResult

@@ -3,8 +3,6 @@
 Limits on the state, such as the length of a host name, are checked by `nefia.state`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, fields
 from typing import TYPE_CHECKING, Annotated, Any, Literal, Self, TypeAlias
 

@@ -1,7 +1,5 @@
 """The action that returns what a service has printed on all members."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, TypeAlias
 
 from msgspec import Meta, Struct, field

@@ -1,7 +1,5 @@
 """What an operator sees of the leader's services: their status and their details."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec import UNSET, Struct, UnsetType

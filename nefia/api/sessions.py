@@ -4,8 +4,6 @@ A *session* is a replicated record of a host, a user and a working directory, in
 session exec` runs commands. It holds no connection, so it survives a failover.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, TypeAlias
 
 from msgspec import Meta, Struct, field

@@ -4,8 +4,6 @@ The history stores `NAME: VALUE`, or `NAME: VALUE (was OLD)`, which scripts can 
 are made only where an event is shown, and the events of earlier releases get them too.
 """
 
-from __future__ import annotations
-
 import re
 
 UNSET = "none"

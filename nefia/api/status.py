@@ -1,7 +1,5 @@
 """The result of the action `status`: one node's view of itself and its cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from msgspec import UNSET, Struct, UnsetType

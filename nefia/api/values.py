@@ -1,7 +1,5 @@
 """The types that the parameters of many actions share, with their limits."""
 
-from __future__ import annotations
-
 import json
 from functools import lru_cache
 from math import ceil

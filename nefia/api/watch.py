@@ -1,7 +1,5 @@
 """The events about a node and its cluster that the action `watch` reports, by their `event`."""
 
-from __future__ import annotations
-
 from typing import TypeAlias
 
 from msgspec import Struct

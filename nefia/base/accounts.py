@@ -1,7 +1,5 @@
 """The account under which an operator's command runs."""
 
-from __future__ import annotations
-
 import os
 
 from msgspec import Struct

@@ -4,8 +4,6 @@ With an ACL, the group bits of `stat` and `chmod` are its mask: the most that th
 user or group may have. The group's own permissions are an entry of the ACL. See acl(5).
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

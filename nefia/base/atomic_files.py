@@ -4,8 +4,6 @@ Two parts have their own versions of these steps. `storage.files` sets aside a f
 way. The guard locks a file before the rename, and must never wait for a sync.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

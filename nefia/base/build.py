@@ -1,7 +1,5 @@
 """The build id, which tells two installations of the same version apart."""
 
-from __future__ import annotations
-
 from functools import cache
 from hashlib import blake2b
 from pathlib import Path

@@ -4,8 +4,6 @@ The caller is kept in a context variable because its readers (the history, the l
 of proposals) are several calls away from the code that knows it.
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 
 from attrs import define

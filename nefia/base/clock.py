@@ -5,8 +5,6 @@ do. tests/test_layers.py keeps `trio.current_time`, `trio.sleep` and trio's time
 packages, so that no code bypasses the injected clock.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable

@@ -12,8 +12,6 @@ What becomes of the processes that a command has started depends on how it ends:
   the group, such as `ssh-agent`, is meant to stay.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import signal

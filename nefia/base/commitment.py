@@ -7,8 +7,6 @@ nobody else can know it, so it needs no authentication, and it may arrive late, 
 docs/design/fencing.md.
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
 
 SECRET_BYTES = 32

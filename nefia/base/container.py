@@ -1,7 +1,5 @@
 """What nefia's processes know about running in its container image, where there is no systemd."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from pathlib import Path

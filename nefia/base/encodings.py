@@ -4,8 +4,6 @@ Every reader of a file that a person wrote uses this module: nefia.yaml, wg-quic
 files, certificates and JSON payloads.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import unicodedata

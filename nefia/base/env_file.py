@@ -5,8 +5,6 @@ nor systemd reads as nefia does. Any part of a faulty line may be a secret, so a
 the line's number.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -8,8 +8,6 @@ Bugs in nefia are not errors of this kind. They fail an assertion, which stops t
 another node takes over.
 """
 
-from __future__ import annotations
-
 import errno
 from typing import Any, ClassVar, Literal
 

@@ -3,8 +3,6 @@
 Input goes through a pipe, as AppArmor's profile for wg asks.
 """
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeAlias

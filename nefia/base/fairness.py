@@ -1,7 +1,5 @@
 """Keeps tasks with much work from starving the others on the event loop."""
 
-from __future__ import annotations
-
 import math
 
 import trio

@@ -1,7 +1,5 @@
 """Frees the memory that a long-running process does not need."""
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import linecache

@@ -5,8 +5,6 @@ connections nor close one. A server on h11 alone is no shorter, since it has to 
 notice clients that leave, and it lacks the HTTP/2 that the daemon's listener speaks.
 """
 
-from __future__ import annotations
-
 import math
 import select
 import socket

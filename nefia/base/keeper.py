@@ -12,8 +12,6 @@ It is a fork without an exec, since a new interpreter would cost more than most 
 Its parent may have had threads, so nothing here may log, import or take a lock.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

@@ -1,7 +1,5 @@
 """System calls that `os` lacks, at least in a Python built for old Linux, such as conda's."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 from collections.abc import Iterator

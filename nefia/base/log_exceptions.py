@@ -1,7 +1,5 @@
 """Says in one line of the log which exception has happened, and where."""
 
-from __future__ import annotations
-
 import sys
 import traceback
 from collections.abc import MutableMapping

@@ -1,7 +1,5 @@
 """The format of log lines. The daemon and the guard share it, though they share no logger."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import Enum
 

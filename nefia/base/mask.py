@@ -4,8 +4,6 @@ nefia cannot know which values are secrets, so it masks all but those that are c
 shows `${NAME}` in their place, from which the reader can still tell what went wrong.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Collection, Iterable, Iterator

@@ -3,8 +3,6 @@
 The file formats are those of proc(5) and of the kernel's documentation of cgroups v1 and v2.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import resource

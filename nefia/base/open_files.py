@@ -1,7 +1,5 @@
 """The daemon's limit on open files, and the reserve that clients from outside may not use."""
 
-from __future__ import annotations
-
 import resource
 
 WANTED_FILES = 65_536

@@ -3,8 +3,6 @@
 The environment and whether the user is root are parameters, not read from the process.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """How a process that talks to the outside gives up its privileges."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import pwd

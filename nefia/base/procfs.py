@@ -1,7 +1,5 @@
 """Reads the machine's processes from /proc (proc(5))."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress

@@ -4,8 +4,6 @@ Status, history and error messages have room for one line. The cause is rarely t
 output, which is a banner or a trace, and often not the last, which reports the clean-up.
 """
 
-from __future__ import annotations
-
 import re
 
 MAX_OUTPUT_BYTES = 4096

@@ -4,8 +4,6 @@ Threads and child processes inherit the niceness and the OOM score. So the progr
 have them too, and an operator's command has to give them up.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 from contextlib import suppress

@@ -3,8 +3,6 @@
 For a first line that ends as on Windows, it says "No such file or directory" of a file that exists.
 """
 
-from __future__ import annotations
-
 import os
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from contextlib import suppress

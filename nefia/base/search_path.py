@@ -4,8 +4,6 @@ The guard starts what it finds here, and every check of a service judges what it
 service with a virtual environment in its own PATH cannot pass with one program and run another.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping
 

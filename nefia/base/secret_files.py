@@ -4,8 +4,6 @@ Every kind is read by `read_file`, and every kind that is made of words is split
 so that all accept the same encodings and give the same reasons. No reason quotes the content.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

@@ -1,8 +1,6 @@
 """Reads the lists that people save from a spreadsheet, and keeps a spreadsheet from running a
 user's text as a formula."""
 
-from __future__ import annotations
-
 import csv
 import re
 from collections.abc import Iterator

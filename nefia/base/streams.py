@@ -5,8 +5,6 @@ simulations bring their own, and `tls.network.TlsNetwork` wraps the streams of a
 this module looks at the concrete type of a stream.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -3,8 +3,6 @@
 The guard imports this module, so it must stay free of the event loop and of heavy imports.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

@@ -5,18 +5,13 @@ with integer arithmetic, so that no rounding changes what was written. Times are
 The module also makes untrusted text safe to show, and measures the nesting of JSON text.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 from functools import lru_cache
 from itertools import accumulate
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from ipaddress import IPv4Address, IPv6Address
+lazy from ipaddress import IPv4Address, IPv6Address
 
 MAX_QUANTITY_CHARACTERS = 64
 MAX_DURATION_NANOSECONDS = 2**63 - 1

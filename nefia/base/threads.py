@@ -1,7 +1,5 @@
 """Uses the disk in threads, so that a hung disk neither costs the lease nor blocks a stop."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import trio

@@ -7,14 +7,11 @@ The URLs are secrets, so they are not in the Raft log. `add` and `remove` edit a
 nefia.yaml, and give it to the other servers in a configuration push.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys
 from contextlib import ExitStack
 from itertools import count
-from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 import click
@@ -40,10 +37,22 @@ from nefia.base.errors import (
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.output import is_data, line, note, show, show_data, show_error, show_objects
 from nefia.cli.turns import turn_in
-
-if TYPE_CHECKING:
-    from nefia.config import Config
-    from nefia.config.alert_channels import Channel, Channels
+lazy from nefia.base.secret_files import clean_lines
+lazy from nefia.cli.config import config_to_push, push_of
+lazy from nefia.config import Config
+lazy from nefia.config.alert_channels import (
+    MAX_CHANNELS,
+    MAX_CLUSTER_CHARACTERS,
+    MAX_FILE_BYTES,
+    MAX_URL_CHARACTERS,
+    MODE,
+    NAME,
+    Channel,
+    Channels,
+    read_channels,
+)
+lazy from nefia.config.service_files import channels_file, directory_of
+lazy from nefia.tls.keystore import read_file, write_file
 
 LATER = "nefia alerts add sets that up, by mail, chat or push message."
 PROMPT = "The URL (it is not shown)"
@@ -96,9 +105,6 @@ def add_channel(
     is_heartbeat: bool = False,
 ) -> None:
     """Test the URL here, give it to all servers, and have them test it. Raises NefiaError."""
-    from nefia.config.alert_channels import MAX_CHANNELS, Channel
-    from nefia.config.service_files import directory_of
-
     url = url.strip()
     _check(url, name, cluster, is_heartbeat=is_heartbeat)
     config = _config(setup)
@@ -207,8 +213,6 @@ def test(setup: Setup, name: str | None) -> None:
 @pass_setup
 def remove(setup: Setup, name: str) -> None:
     """Remove the channel NAME from all servers."""
-    from nefia.config.service_files import directory_of
-
     config = _config(setup)
     status = _status_for_change(setup)
     with turn_in(directory_of(config)):
@@ -223,9 +227,6 @@ def remove(setup: Setup, name: str) -> None:
 
 
 def _read_url() -> str:
-    from nefia.base.secret_files import clean_lines
-    from nefia.config.alert_channels import MAX_FILE_BYTES
-
     if sys.stdin.isatty():
         return str(click.prompt(PROMPT, hide_input=True, err=True))
     lines = [*filter(None, clean_lines(sys.stdin.buffer.read(MAX_FILE_BYTES)))]
@@ -237,8 +238,6 @@ def _read_url() -> str:
 
 def _check(url: str, name: str | None, cluster: str | None, *, is_heartbeat: bool) -> None:
     """Raise InvalidArgument, which never quotes the URL."""
-    from nefia.config.alert_channels import MAX_CLUSTER_CHARACTERS, MAX_URL_CHARACTERS, NAME
-
     if len(url) > MAX_URL_CHARACTERS:
         raise InvalidArgument(f"the URL is longer than {MAX_URL_CHARACTERS} characters")
     if is_heartbeat and not _is_plain_http(url):
@@ -287,9 +286,6 @@ def _status_for_change(setup: Setup) -> Status:
 
 
 def _channels(config: Config) -> Channels:
-    from nefia.config.alert_channels import Channels, read_channels
-    from nefia.config.service_files import channels_file
-
     return read_channels(channels_file(config)) or Channels()
 
 
@@ -302,8 +298,6 @@ def _named(known: Channels, name: str) -> Channel:
 
 
 def _default_name(config: Config, status: Status) -> str:
-    from nefia.config.alert_channels import MAX_CLUSTER_CHARACTERS
-
     names = [each.public_name for each in config.services]
     names += [ip for each in config.services for ip in each.ips]
     by_id = f"cluster {(status.cluster_id or '')[:8]}"
@@ -422,10 +416,6 @@ def _can_push(config: Config) -> bool:
 
 def _store(setup: Setup, config: Config, status: Status, channels: Channels) -> None:
     """Write the file, and push it. If the push is refused, the file is as before."""
-    from nefia.config.alert_channels import MODE
-    from nefia.config.service_files import channels_file
-    from nefia.tls.keystore import read_file, write_file
-
     path = channels_file(config)
     can_push = _can_push(config)
     if can_push:
@@ -448,8 +438,6 @@ def _store(setup: Setup, config: Config, status: Status, channels: Channels) -> 
 
 def _require_nothing_to_push(setup: Setup, config: Config) -> None:
     """A push carries all of this node's files, and must change only the channels."""
-    from nefia.cli.config import config_to_push, push_of
-
     checked = push_of(setup, config_to_push(setup)).check_quietly().result
     if any(checked.changes.values()):
         raise Conflict(
@@ -464,8 +452,6 @@ def _push(setup: Setup, undo: ExitStack) -> None:
     After Ctrl-C or a lost answer, the daemon may still complete the push. `undo` is emptied then,
     so that the new file stays.
     """
-    from nefia.cli.config import config_to_push, push_of
-
     push = push_of(setup, config_to_push(setup))
     checked = push.check_quietly().result
     if checked.unchanged:

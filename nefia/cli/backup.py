@@ -7,8 +7,6 @@ A node can make a backup even if, say, it does not have the CA key. The cluster'
 backup then says what it *lacks*.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import pwd
@@ -18,9 +16,10 @@ from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
 from io import BytesIO
 from pathlib import Path
-from typing import TYPE_CHECKING
+lazy import hashlib
 
 import click
+lazy from attrs import evolve
 
 from nefia.api.backup_record import Lack
 from nefia.api.backups import BackupMade
@@ -39,12 +38,29 @@ from nefia.cli.options import timeout_option
 from nefia.cli.output import is_data, line, note, show_data
 from nefia.cli.snapshot import current_snapshot, outdated_copy
 from nefia.tls.keystore import CA_KEY, OPERATOR_KEY, OPERATOR_PIN
-
-if TYPE_CHECKING:
-    from nefia.config import Config
-    from nefia.storage.backup.archive import ArchivedFile, Backup, Manifest
-    from nefia.storage.backup.encryption import Encrypt
-    from nefia.storage.backup.passphrases import Passphrase
+lazy from nefia.api.remarks.daemon import CaKeyMissing
+lazy from nefia.config import Config
+lazy from nefia.config.files.named import with_named_files
+lazy from nefia.config.files.reading import collect
+lazy from nefia.config.push.store import PushStore
+lazy from nefia.config.service_files import MAX_FILE_BYTES, File, files_of
+lazy from nefia.migrations import carried_over
+lazy from nefia.storage.backup import encryption
+lazy from nefia.storage.backup.archive import MAX_BYTES, ArchivedFile, Backup, Manifest, pack
+lazy from nefia.storage.backup.encryption import Encrypt, require_memory
+lazy from nefia.storage.backup.keys import mismatched_keys
+lazy from nefia.storage.backup.passphrase_mode import MAGIC
+lazy from nefia.storage.backup.passphrases import Passphrase
+lazy from nefia.storage.backup.recipients import parse_recipients
+lazy from nefia.storage.snapshot.backup import (
+    as_one_file,
+    replacing,
+    require_writable,
+    summarize,
+    user_errors,
+)
+lazy from nefia.tls.certificates import parse_certificates
+lazy from nefia.tls.own_ca import belongs_on_member
 
 MAX_SECRET_BYTES = 64 * 1024
 """The limit on a file with a passphrase or a key."""
@@ -94,14 +110,6 @@ def backup(
     With - for FILE, the backup goes to stdout, and the report to stderr. The cluster records
     each backup: see `nefia cluster backups`.
     """
-    from attrs import evolve
-
-    from nefia.config.files.named import with_named_files
-    from nefia.config.files.reading import collect
-    from nefia.storage.backup.archive import Backup
-    from nefia.storage.backup.keys import mismatched_keys
-    from nefia.storage.snapshot.backup import summarize
-
     if recipients and passphrase_file:
         raise click.UsageError("--recipient and --passphrase-file cannot be used together.")
     target = None if file == STREAM else Path(file)
@@ -163,10 +171,6 @@ def _is_ca_key_expected(
     setup: Setup, config: Config, manifest: Manifest, files: Mapping[Path, ArchivedFile]
 ) -> bool:
     """Return False if the CA's key is kept outside the cluster, so that no backup can have it."""
-    from nefia.api.remarks.daemon import CaKeyMissing
-    from nefia.tls.certificates import parse_certificates
-    from nefia.tls.own_ca import belongs_on_member
-
     if manifest.tls_files is None:
         return False
     with suppress(NefiaError):
@@ -196,18 +200,12 @@ def _record(setup: Setup, made: BackupMade) -> bool:
 
 
 def _encryption(recipients: Sequence[str], passphrase_file: Path | None) -> Encrypt:
-    from nefia.storage.backup import encryption
-    from nefia.storage.backup.recipients import parse_recipients
-
     if recipients:
         return encryption.for_recipients(parse_recipients(recipients))
     return encryption.with_passphrase(passphrase(passphrase_file, is_new=True).secret)
 
 
 def _snapshot(source: Path, saved_ms: int) -> bytes:
-    from nefia.storage.backup.encryption import require_memory
-    from nefia.storage.snapshot.backup import as_one_file, user_errors
-
     with user_errors(source):
         size_bytes = sum(each.stat().st_size for each in source.iterdir())
     _require_small(size_bytes)
@@ -218,8 +216,6 @@ def _snapshot(source: Path, saved_ms: int) -> bytes:
 
 
 def _require_small(size_bytes: int) -> None:
-    from nefia.storage.backup.archive import MAX_BYTES
-
     if size_bytes > MAX_BYTES:
         raise TooLarge(
             f"the backup would be larger than {format_size(MAX_BYTES)}", hint=_WITHOUT_BACKUP
@@ -228,11 +224,6 @@ def _require_small(size_bytes: int) -> None:
 
 def _write(file: Path, content: Backup, encrypt: Encrypt) -> str:
     """Replace `file` once the disk returns the new backup, and return its SHA-256."""
-    import hashlib
-
-    from nefia.storage.backup.archive import pack
-    from nefia.storage.snapshot.backup import replacing
-
     written = hashlib.sha256()
     with replacing(file, ()) as unfinished, unfinished.open("r+b") as target:
 
@@ -264,10 +255,6 @@ def _require_free_stdout() -> None:
 
 def _write_to_stdout(content: Backup, encrypt: Encrypt) -> str:
     """Return the SHA-256 of what was written. Only the receiver can verify its copy."""
-    import hashlib
-
-    from nefia.storage.backup.archive import pack
-
     written = hashlib.sha256()
     size_bytes = 0
 
@@ -291,8 +278,6 @@ def _write_to_stdout(content: Backup, encrypt: Encrypt) -> str:
 
 def _is_half_pushed(manifest: Manifest) -> bool:
     """Return True, and say so, if this node's files are of two versions."""
-    from nefia.config.push.store import PushStore
-
     if is_half := PushStore(Path(manifest.config)).is_interrupted():
         note("This node has installed only a part of the newest push.")
     return is_half
@@ -308,9 +293,6 @@ def _has_pushed_files(setup: Setup) -> bool:
 
 
 def _require_replaceable(file: Path) -> None:
-    from nefia.storage.backup.passphrase_mode import MAGIC
-    from nefia.storage.snapshot.backup import require_writable, user_errors
-
     require_writable(file)
     with user_errors(file):
         if not file.exists():
@@ -323,9 +305,6 @@ def _require_replaceable(file: Path) -> None:
 
 
 def _manifest_of(config: Config) -> Manifest:
-    from nefia.migrations import carried_over
-    from nefia.storage.backup.archive import Manifest
-
     cluster = config.cluster
     tls_files = None
     if cluster.enabled and not cluster.may_lead:
@@ -349,8 +328,6 @@ def _manifest_of(config: Config) -> Manifest:
 
 
 def _paths_of(config: Config, manifest: Manifest) -> list[Path]:
-    from nefia.config.service_files import files_of
-
     config_file = Path(manifest.config)
     paths = [config_file, *files_of(config)]
     if manifest.tls_files:
@@ -366,9 +343,6 @@ def _paths_of(config: Config, manifest: Manifest) -> list[Path]:
 
 
 def _read(path: Path) -> ArchivedFile:
-    from nefia.config.service_files import MAX_FILE_BYTES, File
-    from nefia.storage.backup.archive import ArchivedFile
-
     content = read_limited(path, MAX_FILE_BYTES)
     uid = path.stat().st_uid
     user = ""
@@ -389,8 +363,6 @@ def read_limited(path: Path, max_bytes: int) -> bytes:
 
 def reading(path: Path) -> AbstractContextManager[None]:
     """Return a context that turns the errors of reading `path` into a command's errors."""
-    from nefia.storage.snapshot.backup import user_errors
-
     if os.path.isdir(path):
         raise InvalidArgument(f"{path} is a directory")
     return user_errors(path)
@@ -398,8 +370,6 @@ def reading(path: Path) -> AbstractContextManager[None]:
 
 def passphrase(file: Path | None, *, is_new: bool) -> Passphrase:
     """Return the passphrase from `file`, or from the terminal, and warn of what is odd in it."""
-    from nefia.storage.backup.passphrases import Passphrase
-
     if file is not None:
         given = Passphrase.saved(read_limited(file, MAX_SECRET_BYTES))
         if not given.secret or (is_new and given.is_heading):

@@ -4,14 +4,11 @@ The *operator key* signs configuration pushes and CA rotations. A node *pins* th
 its public half beside nefia.yaml, and accepts only what the pinned key has signed.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
@@ -32,9 +29,19 @@ from nefia.tls.keystore import (
     why_not_pem,
     write_files,
 )
-
-if TYPE_CHECKING:
-    from nefia.tls.certificates import Description
+lazy from nefia.config import require_config
+lazy from nefia.tls import operator_key as keys
+lazy from nefia.tls.certificates import (
+    Description,
+    KeyPair,
+    describe,
+    make_ca,
+    make_node,
+    parse_certificates,
+    untrusted,
+    why_not_in_chain,
+)
+lazy from nefia.tls.context import require_working_files
 
 MAX_DAYS = 36_500
 MIN_LIFETIME_SECONDS = 60
@@ -62,8 +69,6 @@ def cert() -> None:
 )
 def ca(directory: str, name: str, days: int) -> None:
     """Create a certificate authority (CA) for a cluster."""
-    from nefia.tls.certificates import make_ca
-
     try:
         pair = make_ca(name, timedelta(days=days), datetime.now(UTC))
     except ValueError as error:
@@ -114,9 +119,6 @@ def issue(
 
     Writes the three files that tls_cert_file, tls_key_file and tls_ca_file name.
     """
-    from nefia.tls.certificates import KeyPair, make_node
-    from nefia.tls.context import require_working_files
-
     try:
         parse_node_id(node_id)
     except ValueError as error:
@@ -167,8 +169,6 @@ def issue(
 
 
 def _is_of_witness(path: Path) -> bool:
-    from nefia.tls.certificates import describe, parse_certificates, untrusted
-
     try:
         certificates = parse_certificates(path.read_bytes())
         return untrusted(lambda: any(describe(each).is_witness for each in certificates))
@@ -215,9 +215,6 @@ def operator_key(setup: Setup, pin: str | None, replace: bool) -> None:
     `cluster init --tls` and `cluster join` do this by themselves. In any other cluster, run it on
     one member, and the line that it prints on all others.
     """
-    from nefia.config import require_config
-    from nefia.tls import operator_key as keys
-
     directory = require_config(setup.config, os.environ).absolute().parent
     has_pin = (directory / OPERATOR_PIN).exists()
     has_key = (directory / OPERATOR_KEY).exists()
@@ -261,8 +258,6 @@ def inspect(files: tuple[str, ...]) -> None:
     It judges the usages of each certificate, and of its CAs as far as they are in FILES. Only
     `nefia config check` tries a node's files in a handshake.
     """
-    from nefia.tls.certificates import why_not_in_chain
-
     found = [(path, each) for path in map(Path, files) for each in _described(path)]
     known = [each for _, each in found]
     now = datetime.now(UTC)
@@ -276,8 +271,6 @@ def inspect(files: tuple[str, ...]) -> None:
 
 
 def _described(path: Path) -> Iterator[Description]:
-    from nefia.tls.certificates import describe, parse_certificates, untrusted
-
     content = read_file(path)
     try:
         for certificate in parse_certificates(content):

@@ -1,7 +1,5 @@
 """Stands in for a stdin that the caller has closed, as with `<&-`. Python leaves None for it."""
 
-from __future__ import annotations
-
 import io
 from typing import NoReturn, TextIO
 

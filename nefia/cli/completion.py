@@ -5,22 +5,19 @@ error message for pressing Tab. Quick commands import this module, so each reque
 when it is sent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Literal, TypeAlias
+from typing import Literal, TypeAlias
 
 import click
+lazy from click.shell_completion import CompletionItem
 
 from nefia.base.errors import NefiaError
 from nefia.base.text import without_controls
 from nefia.cli.framework import Setup
-
-if TYPE_CHECKING:
-    from click.shell_completion import CompletionItem
-
-    from nefia.api.queue import State
+lazy from nefia.api.cluster import GetMembers, ServiceList
+lazy from nefia.api.hub.tunnels import TunnelList
+lazy from nefia.api.queue import QueueList, QueueStats, State
 
 TIMEOUT_SECONDS = 0.5
 
@@ -35,8 +32,6 @@ def _from_daemon(ask: Callable[[Setup], Names]) -> Completion:
     def complete(
         context: click.Context, parameter: click.Parameter, incomplete: str
     ) -> list[CompletionItem]:
-        from click.shell_completion import CompletionItem
-
         setup = context.find_object(Setup) or Setup()
         setup.timeout = TIMEOUT_SECONDS
         setup.consistency = "local"
@@ -54,30 +49,22 @@ def _from_daemon(ask: Callable[[Setup], Names]) -> Completion:
 
 @_from_daemon
 def peer_names(setup: Setup) -> Names:
-    from nefia.api.hub.tunnels import TunnelList
-
     return ((each.name, " ".join(each.allowed_ips)) for each in setup.call(TunnelList()).peers)
 
 
 @_from_daemon
 def queue_names(setup: Setup) -> Names:
-    from nefia.api.queue import QueueStats
-
     queues = setup.call(QueueStats()).queues
     return ((name, f"{counts.pending} pending") for name, counts in queues.items())
 
 
 @_from_daemon
 def node_ids(setup: Setup) -> Names:
-    from nefia.api.cluster import GetMembers
-
     return ((each.id, each.state) for each in setup.call(GetMembers()).members)
 
 
 @_from_daemon
 def service_names(setup: Setup) -> Names:
-    from nefia.api.cluster import ServiceList
-
     return ((each.name, each.kind) for each in setup.call(ServiceList()).services)
 
 
@@ -87,7 +74,5 @@ def task_ids(state: State | Literal[""] = "") -> Completion:
 
 
 def _tasks(state: State | Literal[""], setup: Setup) -> Names:
-    from nefia.api.queue import QueueList
-
     tasks = setup.call(QueueList(state=state)).tasks
     return ((each.id, f"{each.state} in {each.queue}") for each in tasks)

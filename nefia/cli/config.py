@@ -9,17 +9,15 @@ The command then waits for the version's trial (`config_trial`). Since no daemon
 also signed the rollback with which the leader goes back if that trial fails.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
 
 import click
 from msgspec import to_builtins
 from msgspec.structs import replace
+lazy import trio
 
 from nefia.admin.client import Answer
 from nefia.api.cluster import GetStatus
@@ -46,12 +44,43 @@ from nefia.cli.old_daemon import checks_before_upgrade, notes_before_upgrade, re
 from nefia.cli.options import yes_option
 from nefia.cli.output import line, note, show
 from nefia.cli.provider_preview import show_left_behind
-
-if TYPE_CHECKING:
-    from nefia.config import Config
-    from nefia.config.push.bundle import Bundle, Origin
-    from nefia.config.push.fallback import NoWayBack, WayBack
-    from nefia.config.push.history import History
+lazy from nefia.api.remarks.node import VirtualIpOnOtherLink
+lazy from nefia.base.secret_files import UnusableFile
+lazy from nefia.cli.hub.undone_peers import notes_on_undone_peers
+lazy from nefia.cli.reload_order import require_standbys_first
+lazy from nefia.config import Config
+lazy from nefia.config.environment import with_env_file
+lazy from nefia.config.files.reading import collect
+lazy from nefia.config.kinds import advice, kind_of, problems
+lazy from nefia.config.push.bundle import (
+    KIND,
+    SALT_BYTES,
+    Bundle,
+    Origin,
+    check_audience,
+    digest_of,
+    pack,
+    repack,
+)
+lazy from nefia.config.push.changes import describe
+lazy from nefia.config.push.draft import not_portable
+lazy from nefia.config.push.fallback import NoWayBack, WayBack, last_good, way_back
+lazy from nefia.config.push.history import History
+lazy from nefia.config.push.installation import is_untouched
+lazy from nefia.config.push.plan import PushPlan
+lazy from nefia.config.push.replaced_keys import with_present_keys
+lazy from nefia.config.push.rollback import for_rollback, require_nothing_revoked
+lazy from nefia.config.push.uncopied import IMAGE
+lazy from nefia.config.queue_worker import describe_stops, planned_stop_seconds
+lazy from nefia.config.service_files import directory_of, files_of, is_inside
+lazy from nefia.config.tunnel.references import tunnel_names
+lazy from nefia.config.validation import check_scripts, cluster
+lazy from nefia.config.validation.programs import lacking, missing_hook_files
+lazy from nefia.services import machine_faults
+lazy from nefia.services.virtual_ip import placement
+lazy from nefia.services.virtual_ip.interfaces import missing_interfaces
+lazy from nefia.state.cluster.statements import encode_statement
+lazy from nefia.tls.operator_key import require_key, sign
 
 PUSH_SECONDS = 150.0
 """The time limit for the daemon's answer. It exceeds the limits of all steps of a push."""
@@ -73,13 +102,6 @@ config.add_command(config_history.diff)
 @pass_setup
 def check(setup: Setup, file: str | None) -> None:
     """Validate nefia.yaml, or FILE, as the daemon does when it starts, and against this machine."""
-    from nefia.cli.hub.undone_peers import notes_on_undone_peers
-    from nefia.cli.reload_order import require_standbys_first
-    from nefia.config.files.reading import collect
-    from nefia.config.kinds import advice
-    from nefia.config.queue_worker import describe_stops, planned_stop_seconds
-    from nefia.config.validation import check_scripts, cluster
-
     if file is not None:
         setup.config = file
     require_upgradable(setup)
@@ -178,8 +200,6 @@ def push_of(
     setup: Setup, config: Config, *, force: bool = False, no_revert: bool = False
 ) -> SignedPush:
     """Prepare a push of this node's files as they are now."""
-    from nefia.config.push.bundle import pack
-
     status = setup.call(GetStatus())
     return SignedPush(
         setup, config, status, partial(pack, config), force=force, no_revert=no_revert
@@ -206,11 +226,6 @@ def rollback(
     `nefia config history` lists the versions. The alert channels stay as they are. It needs root
     and the operator key.
     """
-    from nefia.config.push.bundle import repack
-    from nefia.config.push.history import History
-    from nefia.config.push.replaced_keys import with_present_keys
-    from nefia.config.push.rollback import for_rollback, require_nothing_revoked
-
     _require_root()
     config = config_history.load_leniently(setup)
     _require_key(config)
@@ -248,8 +263,6 @@ def rollback(
 
 
 def _last_good(setup: Setup, status: Status) -> str:
-    from nefia.config.push.fallback import last_good
-
     if status.config_version is None:
         raise NotFound(
             "there is no push to roll back on this node",
@@ -262,9 +275,6 @@ def _last_good(setup: Setup, status: Status) -> str:
 
 def _review(config: Config, name: str, bundle: Bundle, why: str) -> None:
     """Show what is about to be signed, as this process and not the daemon has worked it out."""
-    from nefia.config.push.changes import describe
-    from nefia.config.push.plan import PushPlan
-
     plan = PushPlan.of(config, bundle)
     changes = describe(PushPlan.present(config, plan), plan)
     line(f"Version {name} is not verified: {why}. Its differences from this node's files:")
@@ -303,8 +313,6 @@ class SignedPush:
         force: bool = False,
         no_revert: bool = False,
     ) -> None:
-        from nefia.config.push.bundle import SALT_BYTES, Origin
-
         self._setup = setup
         self._config = config
         self._status = status
@@ -317,25 +325,15 @@ class SignedPush:
         self._source = self._salt.hex(), self._user, rollback_of, force
 
     def _signed(self, audience: str, version: int, bundle: bytes) -> str:
-        from nefia.config.push.bundle import KIND, digest_of
-        from nefia.config.service_files import directory_of
-        from nefia.state.cluster.statements import encode_statement
-        from nefia.tls.operator_key import sign
-
         directory = directory_of(self._config)
         return encode_statement(sign(directory, audience, KIND, version, digest_of(bundle)))
 
     def _history(self) -> History:
-        from nefia.config.push.history import History
-
         assert self._config.path is not None
         return History(self._config.path, self._status.cluster_id or "")
 
     def _way_back(self, version: int) -> WayBack | NoWayBack:
         """Return what becomes of `version` if it fails."""
-        from nefia.config.push.bundle import Bundle
-        from nefia.config.push.fallback import NoWayBack, last_good, way_back
-
         if self._no_revert:
             return NoWayBack("it was pushed with --no-revert")
         if self._status.feature_level < TRIALS_LEVEL:
@@ -346,9 +344,6 @@ class SignedPush:
 
     def _request(self, version: int) -> ConfigPush:
         """Sign the push, and as the version after it the rollback for the case that it fails."""
-        from nefia.config.push.bundle import Origin, repack
-        from nefia.config.push.fallback import NoWayBack
-
         cluster_id = self._status.cluster_id or ""
         request = ConfigPush(self._signed(cluster_id, version, self._bundle), *self._source)
         if self._status.feature_level < TRIALS_LEVEL:  # This node's daemon may be the older one.
@@ -362,8 +357,6 @@ class SignedPush:
 
     def check(self) -> Answer[PushChecked]:
         """Have the members check the bundle, and show what it would change."""
-        from nefia.config.push.fallback import NoWayBack
-
         checked = self.check_quietly()
         if not checked.result.unchanged:
             _show_changes(self._status.node_id, checked.result)
@@ -375,8 +368,6 @@ class SignedPush:
         return checked
 
     def check_quietly(self) -> Answer[PushChecked]:
-        from nefia.config.push.bundle import check_audience
-
         versions = self._status.config_version
         audience = check_audience(self._status.cluster_id or "")
         statement = self._signed(audience, 1 + (versions.cluster if versions else 0), self._bundle)
@@ -399,8 +390,6 @@ class SignedPush:
         That has put the good files back on this node too. Without this, a script's second attempt
         would find nothing to push, and take its deployment for a success.
         """
-        from nefia.config.push.installation import is_untouched
-
         if checked.changes.get(self._status.node_id):
             return
         before = config_trial.known_trials(self._setup, self._status).get(checked.version - 2)
@@ -481,17 +470,11 @@ def _require_root() -> None:
 
 
 def _require_key(config: Config) -> None:
-    from nefia.config.service_files import directory_of
-    from nefia.tls.operator_key import require_key
-
     require_key(directory_of(config))
 
 
 def _left_out(config: Config) -> Iterator[str]:
     """Name the files of the services that a push does not copy, each with the reason."""
-    from nefia.config.push.draft import not_portable
-    from nefia.config.service_files import files_of, is_inside
-
     for path in files_of(config):
         if not is_inside(config, path):
             yield f"{path} (outside the configuration directories)"
@@ -513,10 +496,6 @@ def _show_changes(sender: str, checked: PushChecked) -> None:
 
 
 def note_lacking(config: Config) -> None:
-    import trio
-
-    from nefia.services import machine_faults
-
     for sentence in machine_faults.sentences(config, trio.run(machine_faults.find, config)):
         note(f"Correct this before the start: {sentence}.")
     for sentence in _lacking(config):
@@ -525,9 +504,6 @@ def note_lacking(config: Config) -> None:
 
 def _require_usable_env_files(config: Config) -> None:
     """Raise InvalidConfiguration, so that a reload does not stop a service that could not start."""
-    from nefia.base.secret_files import UnusableFile
-    from nefia.config.environment import with_env_file
-
     for service in config.services if config.cluster.may_lead else ():
         try:
             with_env_file(service)
@@ -537,8 +513,6 @@ def _require_usable_env_files(config: Config) -> None:
 
 def _require_no_mistakes(config: Config) -> list[str]:
     """Raise InvalidConfiguration for a mistake in a Compose project. Return what they lack here."""
-    from nefia.config.kinds import kind_of
-
     found = [kind_of(each).obstacles(config) for each in config.services if config.cluster.may_lead]
     if mistakes := [each for of_service, _ in found for each in of_service]:
         raise InvalidConfiguration(".\n".join(mistakes))
@@ -547,10 +521,6 @@ def _require_no_mistakes(config: Config) -> list[str]:
 
 def _require_no_machine_faults(setup: Setup, config: Config) -> None:
     """Raise InvalidConfiguration. Only a running daemon knows the other members' networks."""
-    from nefia.api.remarks.node import VirtualIpOnOtherLink
-    from nefia.services import machine_faults
-    from nefia.services.virtual_ip import placement
-
     misplaced = []
     if placement.own_attachments(config):
         with suppress(NefiaError):
@@ -561,8 +531,6 @@ def _require_no_machine_faults(setup: Setup, config: Config) -> None:
 
 def _require_reloadable(setup: Setup, config: Config) -> None:
     """Raise Conflict if a running daemon would refuse the file because of what the cluster has."""
-    from nefia.config.tunnel.references import tunnel_names
-
     if config.path is None or not tunnel_names(config.services):
         return
     try:
@@ -573,8 +541,6 @@ def _require_reloadable(setup: Setup, config: Config) -> None:
 
 
 def _require_equal_files(checked: PushChecked) -> None:
-    from nefia.config.push.uncopied import IMAGE
-
     if paths := checked.unequal_files:
         cure = "name it in the service's files:, or copy it yourself"
         if images := [each for each in paths if each.startswith(IMAGE)]:
@@ -592,10 +558,6 @@ def _require_equal_files(checked: PushChecked) -> None:
 
 def _lacking(config: Config) -> Iterator[str]:
     """Name missing programs, files and interfaces. They may appear later, so they are no errors."""
-    from nefia.config.kinds import problems
-    from nefia.config.validation.programs import lacking, missing_hook_files
-    from nefia.services.virtual_ip.interfaces import missing_interfaces
-
     if not config.cluster.may_lead:
         return
     for service in config.services:

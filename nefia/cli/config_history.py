@@ -5,12 +5,9 @@ pushes have overwritten (`config.push.history`). A kept version is *verified* if
 signature of the operator key.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import click
 from msgspec import Struct
@@ -24,12 +21,13 @@ from nefia.cli.config_trial import known_trials
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.output import note, show, show_data, show_table
 from nefia.state.limits import MAX_UTC_MS
-
-if TYPE_CHECKING:
-    from nefia.config import Config
-    from nefia.config.push.history import History
-    from nefia.config.push.plan import PushPlan
-    from nefia.config.push.store import Kept
+lazy from nefia.config import ClusterConfig, Config, require_config
+lazy from nefia.config.push.changes import describe
+lazy from nefia.config.push.history import History
+lazy from nefia.config.push.plan import PushPlan
+lazy from nefia.config.push.store import Kept
+lazy from nefia.config.service_files import directory_of
+lazy from nefia.provisioning.statements import read_statements
 
 FILES = "files"
 """Stands for this node's present files, in place of a version."""
@@ -136,9 +134,6 @@ def diff(setup: Setup, old: str | None, new: str, show_secrets: bool) -> None:
     `files` stands for this node's present files, and is the default of NEW. The default of OLD is
     the version in force.
     """
-    from nefia.config.push.changes import describe
-    from nefia.config.push.plan import PushPlan
-
     config = load_leniently(setup)
     kept = _history(setup, config)
     old = _in_force(kept) if old is None else old
@@ -153,8 +148,6 @@ def diff(setup: Setup, old: str | None, new: str, show_secrets: bool) -> None:
 
 
 def _plan(config: Config, history: History, name: str) -> PushPlan | None:
-    from nefia.config.push.plan import PushPlan
-
     return None if name == FILES else PushPlan.of(config, history.bundle(history.find(name)))
 
 
@@ -171,8 +164,6 @@ def _in_force(history: History) -> str:
 
 def load_leniently(setup: Setup) -> Config:
     """Load nefia.yaml, or only find it if it is invalid: that may be why the operator is here."""
-    from nefia.config import ClusterConfig, Config, require_config
-
     path = require_config(setup.config, os.environ)
     try:
         return setup.load_from(path)
@@ -183,13 +174,9 @@ def load_leniently(setup: Setup) -> Config:
 
 
 def _history(setup: Setup, config: Config) -> History:
-    from nefia.config.push.history import History
-    from nefia.config.service_files import directory_of
-
     assert config.path is not None
     with suppress(NefiaError):
         if cluster_id := setup.call(GetStatus()).cluster_id:
             return History(config.path, cluster_id)
-    from nefia.provisioning.statements import read_statements
 
     return History(config.path, read_statements(directory_of(config))[0])

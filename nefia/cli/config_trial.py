@@ -3,12 +3,10 @@
 The leader carries the trial out (`provisioning.push.trials`), so it goes on without the command.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 from nefia.admin.attempts import TRANSIENT
 from nefia.api.action import Consistency
@@ -21,8 +19,7 @@ from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.base.text import listed
 from nefia.cli.framework import Setup, with_retries
 from nefia.cli.output import note
-
-T = TypeVar("T")
+lazy from nefia.provisioning.push.judge import Judge, awaited_among
 
 POLL_SECONDS = 0.4
 """It is shorter than the back-off after a failure."""
@@ -106,8 +103,6 @@ def await_running(setup: Setup, pushed: Pushed) -> None:
 
     Nothing is recorded, and nothing goes back. Raises NefiaError.
     """
-    from nefia.provisioning.push.judge import Judge
-
     judge = Judge(pushed.services)
     progress = _Progress(pushed.version)
     while True:
@@ -128,7 +123,7 @@ def _leaders_services(setup: Setup, version: int) -> Sequence[ServiceStatus]:
     return _patiently(ask, version).services
 
 
-def _patiently(ask: Callable[[], T], version: int) -> T:
+def _patiently[T](ask: Callable[[], T], version: int) -> T:
     try:
         return with_retries(ask, NO_LEADER_SECONDS, transient=TRANSIENT)
     except NefiaError as error:
@@ -147,8 +142,6 @@ class _Progress:
         self._said: set[str] = set()
 
     def show(self, changed: Sequence[str], services: Sequence[ServiceStatus]) -> None:
-        from nefia.provisioning.push.judge import awaited_among
-
         tried = [each for each in services if each.name in changed and each.wanted]
         if tried and not self._said:
             names = listed([each.name for each in tried])

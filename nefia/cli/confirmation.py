@@ -1,10 +1,7 @@
 """Has the operator confirm a loss. Offers, such as the questions of `nefia setup`, are no loss."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
-from typing import TypeVar
 
 import click
 
@@ -12,10 +9,10 @@ from nefia.api.losses import losses_in, remedies
 from nefia.base.errors import Conflict, InvalidArgument, LossNotAccepted, NefiaError
 from nefia.cli.output import note
 
-T = TypeVar("T")
 
-
-def with_losses_confirmed(send: Callable[[tuple[str, ...]], T], question: str, *, yes: bool) -> T:
+def with_losses_confirmed[T](
+    send: Callable[[tuple[str, ...]], T], question: str, *, yes: bool
+) -> T:
     """Send a request, and repeat it if the operator accepts the losses that the daemon names.
 
     `send` takes the request's `accept` (`api.losses`). Raises NefiaError.

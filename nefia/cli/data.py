@@ -1,13 +1,10 @@
 """`nefia data`: tell the cluster where the services' data is."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import shlex
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import click
 
@@ -18,10 +15,12 @@ from nefia.base.text import printable
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import reading_state
 from nefia.cli.output import line, show_data, show_table
-
-if TYPE_CHECKING:
-    from nefia.config import ServiceConfig
-    from nefia.config.data_places import Place
+lazy from nefia.config import ServiceConfig
+lazy from nefia.config.data_places import Place, layout_of, local_data_of, places_by_service
+lazy from nefia.config.kinds import kind_of
+lazy from nefia.config.schema.data import data_directory
+lazy from nefia.config.schema.service_base import SCRATCH
+lazy from nefia.services.data import directories
 
 ACCEPT_SECONDS = 24 * 3600.0
 """A digest reads every byte of the data."""
@@ -69,9 +68,6 @@ def accept(
     data is on another node, stop its services and copy it first. Both copies are then compared.
     The same goes for a service that is to use another directory than before.
     """
-    from nefia.config.data_places import layout_of, local_data_of, places_by_service
-    from nefia.services.data import directories
-
     node_id = setup.call(GetStatus()).node_id
     known = {each.path: each for each in setup.call(DataList()).directories}
     services = setup.load().services
@@ -119,8 +115,6 @@ def _tidy_marks(
     token: str,
     known: Mapping[str, AcceptedDirectory],
 ) -> None:
-    from nefia.services.data import directories
-
     for each in places:
         if each in new:
             with suppress(OSError):  # A share may have no attributes.
@@ -131,9 +125,6 @@ def _tidy_marks(
 
 
 def _chosen(places: Sequence[Place], paths: Sequence[str], *, shared: bool) -> list[Place]:
-    from nefia.config.data_places import Place
-    from nefia.config.schema.data import data_directory
-
     declared = {each.path: each for each in places}
     try:
         named = [data_directory(os.path.abspath(each)) for each in paths]
@@ -143,9 +134,6 @@ def _chosen(places: Sequence[Place], paths: Sequence[str], *, shared: bool) -> l
 
 
 def _has_token(record: AcceptedDirectory) -> bool:
-    from nefia.config.data_places import Place
-    from nefia.services.data import directories
-
     try:
         return directories.has_mark(Place(record.path, not record.holder), record.token)
     except OSError as error:
@@ -172,11 +160,6 @@ def _require_no_link_out(
     new: Sequence[Place], services: Sequence[ServiceConfig], declared: Mapping[str, list[Place]]
 ) -> None:
     """Raise Conflict for a link whose target a move or a failover would leave behind."""
-    from nefia.config.data_places import local_data_of
-    from nefia.config.kinds import kind_of
-    from nefia.config.schema.service_base import SCRATCH
-    from nefia.services.data import directories
-
     allowed = [*SCRATCH, *OF_SYSTEM, *(each.path for each in new)]
     allowed += [each.path for its in declared.values() for each in its]
     allowed += [path for paths in local_data_of(services).values() for path in paths]
@@ -200,8 +183,6 @@ def _require_no_link_out(
 
 
 def _mark(place: Place, token: str) -> None:
-    from nefia.services.data import directories
-
     try:
         directories.mark(place, token)
     except FileNotFoundError, NotADirectoryError:

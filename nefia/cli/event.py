@@ -1,14 +1,15 @@
 """`nefia event`: send events to the Reactor."""
 
-from __future__ import annotations
-
 import json
 import socket
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy from functools import partial
+lazy from ssl import SSLContext
 
 import click
+lazy import trio
 
 from nefia.admin.client import new_request_id
 from nefia.api.cluster import GetMembers
@@ -26,9 +27,10 @@ from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import json_value, timeout_option
 from nefia.cli.output import note, show
 from nefia.config.schema.reactor import SEVERITIES, ReactorConfig, websocket_url
-
-if TYPE_CHECKING:
-    from ssl import SSLContext
+lazy from nefia.base.clock import BootClock, TrioNodeClock
+lazy from nefia.config.parsing.reactor_files import matches_host, read_tokens
+lazy from nefia.services.reactor.sender import Sender
+lazy from nefia.tls.https import client_context
 
 DEFAULT_TIMEOUT_SECONDS = 15.0
 
@@ -112,13 +114,6 @@ def _send(
     ca_file: Path | None,
     timeout: float,
 ) -> None:
-    from functools import partial
-
-    import trio
-
-    from nefia.base.clock import BootClock, TrioNodeClock
-    from nefia.services.reactor.sender import Sender
-
     sender = Sender(
         urls,
         TrioNodeClock(),
@@ -154,8 +149,6 @@ def _urls_of(setup: Setup, reactor: ReactorConfig) -> list[str]:
 
 def _token_for(host: str, path: Path) -> str:
     """Return the first token in the file that is valid for `host`."""
-    from nefia.config.parsing.reactor_files import matches_host, read_tokens
-
     try:
         tokens = read_tokens(path, is_sender=True)
     except InvalidConfiguration as error:
@@ -167,8 +160,6 @@ def _token_for(host: str, path: Path) -> str:
 
 
 def _context(urls: Sequence[str], ca_file: Path | None) -> SSLContext | None:
-    from nefia.tls.https import client_context
-
     for url in urls:
         try:
             websocket_url(url)

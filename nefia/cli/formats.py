@@ -4,8 +4,6 @@ A parser gets every value back exactly. Control characters are escaped, so that 
 example, cannot send commands to the terminal.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

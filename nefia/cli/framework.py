@@ -8,9 +8,10 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn, Unpack
+from typing import Any, NoReturn, Unpack
 
 import click
+lazy from click.shell_completion import CompletionItem
 
 from nefia.admin.attempts import BETWEEN_LEADERS, RETRY_SECONDS, Attempts, pauses
 from nefia.admin.client import AdminClient, Answer, CallOptions, new_request_id
@@ -29,14 +30,10 @@ from nefia.base.errors import (
 )
 from nefia.base.places import require_config
 from nefia.cli import output
-
-if TYPE_CHECKING:
-    from click.shell_completion import CompletionItem
-
-    from nefia.api.cluster import Via
-    from nefia.config import Config
-    from nefia.config.validation.findings import Check
-
+lazy from nefia.api.cluster import GetStatus, Init, Via
+lazy from nefia.api.remarks import MachineFault, declaration_of
+lazy from nefia.config import Config, load
+lazy from nefia.config.validation.findings import Check
 
 SLOW_SECONDS = 150.0
 """The timeout for a slow action. It exceeds the leader's own for adding a node."""
@@ -101,8 +98,6 @@ class Setup:
 
     def load_from(self, path: Path, *further_checks: Check) -> Config:
         """Like `load`, for the file at `path`."""
-        from nefia.config import load
-
         is_root = os.geteuid() == 0
         return load(
             path,
@@ -159,8 +154,6 @@ class Setup:
 
         A running daemon does the work. Without one, this process writes the data directory itself.
         """
-        from nefia.api.cluster import Init
-
         self._require_no_machine_fault(timeout)
         try:
             return self.call(Init(force), timeout=timeout).cluster_id
@@ -172,9 +165,6 @@ class Setup:
 
     def _require_no_machine_fault(self, timeout: float | None) -> None:
         """Raise InvalidConfiguration if a daemon that has no cluster yet shows such a fault."""
-        from nefia.api.cluster import GetStatus
-        from nefia.api.remarks import MachineFault, declaration_of
-
         try:
             status = self.call(GetStatus(), timeout=timeout)
         except NefiaError:
@@ -337,8 +327,6 @@ class Root(Group):
         return super().get_command(ctx, cmd_name)
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
-        from click.shell_completion import CompletionItem
-
         shortcuts = [
             CompletionItem(name, help=command.get_short_help_str())
             for name in self._shortcuts

@@ -1,7 +1,5 @@
 """`nefia guard`: read the guard's settings from nefia.yaml, and execute the guard."""
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import suppress

@@ -3,8 +3,6 @@
 A service's script may run `nefia kv get` for each item of its work, so this module imports little.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable
@@ -23,6 +21,8 @@ from nefia.base.errors import InvalidArgument, NotFound, TooLarge
 from nefia.cli.framework import Group, Setup, given, pass_setup, with_retries
 from nefia.cli.options import changing, if_needed_option, reading_state
 from nefia.cli.output import line, show, show_data, show_records
+lazy from nefia.cli.paging import show_list
+lazy from nefia.cli.retries import through_failover
 
 
 @click.group(cls=Group)
@@ -165,8 +165,6 @@ def list_keys(setup: Setup, /, limit: int | None, **params: Any) -> None:
 
     A table shows one page, and shortens long values. -o json shows everything.
     """
-    from nefia.cli.paging import show_list
-
     _choose_socket(setup)
     show_list(setup, KvList(**given(params)), "entries", limit, _show_page, waits_for_leader=True)
 
@@ -178,8 +176,6 @@ def _show_page(page: KeyValuePage) -> None:
 
 
 def _write(setup: Setup, request: Change[KeyVersion]) -> Answer[KeyVersion]:
-    from nefia.cli.retries import through_failover
-
     _choose_socket(setup)
     return through_failover(setup, request)
 

@@ -1,7 +1,5 @@
 """Reconnecting clients for the daemons on this machine, for `bench`, `drill` and `dev`."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable
 from typing import Any

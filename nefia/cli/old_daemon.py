@@ -1,20 +1,17 @@
 """What `config check` asks of a daemon of an earlier release, before an upgrade has stopped it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import nefia
 from nefia.admin.client import AdminClient
 from nefia.base.errors import NefiaError, NewerFormat
 from nefia.base.feature_levels import HOW_TO_UPGRADE, NEWEST_LEVEL, OLDEST_LEVEL
 from nefia.cli.framework import Setup
-
-if TYPE_CHECKING:
-    from nefia.config import Config
-    from nefia.config.validation.findings import Check, Finding
+lazy from nefia.cli.hub.forwarding_steps import forwarding_steps
+lazy from nefia.config import Config
+lazy from nefia.config.validation.findings import Check, Finding
 
 ANSWER_SECONDS = 5.0
 
@@ -52,15 +49,12 @@ def notes_before_upgrade(setup: Setup, config: Config) -> list[str]:
     """Return the steps that only the operator can judge."""
     if status_before_upgrade(setup) is None:
         return []
-    from nefia.cli.hub.forwarding_steps import forwarding_steps
 
     return [*forwarding_steps(setup, config)]
 
 
 def _check_public_members(status: dict[str, Any], config: Config) -> Iterator[Finding]:
     """0.10.0 has let its older members use public addresses. This version would shut them out."""
-    from nefia.config.validation.findings import Finding
-
     for fault in status.get("faults", ()) if config.cluster.refuses_public_addresses else ():
         if fault["code"] == "public_members":
             yield Finding(

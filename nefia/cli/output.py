@@ -4,8 +4,6 @@ All output of the commands passes `_write`. It replaces control characters, sinc
 parts that a service, a peer or a user chose.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys
@@ -16,6 +14,7 @@ from typing import Any, TextIO
 
 import click
 from msgspec import to_builtins
+lazy import segno
 
 from nefia.admin.client import Answer
 from nefia.base.container import is_container
@@ -196,8 +195,6 @@ def _builtins(value: object) -> Any:
 
 def show_qr_code(text: str) -> None:
     """Raises ValueError if `text` is too long. The code is drawn with escape sequences."""
-    import segno
-
     segno.make_qr(text, error="L").terminal(_text_stream(), compact=_encoding() == "utf-8")
 
 

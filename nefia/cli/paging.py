@@ -1,12 +1,10 @@
 """Prints lists that the daemon returns page by page."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from msgspec.structs import replace
 
@@ -16,9 +14,7 @@ from nefia.api.action import Read
 from nefia.api.values import LONG_PAGE_RECORDS, MAX_PAGE_RECORDS
 from nefia.cli.framework import Setup, with_retries
 from nefia.cli.output import form, json_line, note, show_data, write_data
-
-if TYPE_CHECKING:
-    from nefia.api.hub.tunnels import PeerPage
+lazy from nefia.api.hub.tunnels import PeerPage, TunnelList
 
 LIMIT_RANGE = f"From 1 to {MAX_PAGE_RECORDS}, or more with -o json."
 """What the help says of the `limit` of `show_list`."""
@@ -95,8 +91,6 @@ def all_pages[P: Page](setup: Setup, request: Read[P], **options: Any) -> Answer
 def all_peers(
     setup: Setup, service: str, *, removed: bool = False, **options: Any
 ) -> Answer[PeerPage]:
-    from nefia.api.hub.tunnels import TunnelList
-
     return all_pages(
         setup, TunnelList(service=service, removed=removed, limit=MAX_PAGE_RECORDS), **options
     )

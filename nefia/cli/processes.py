@@ -3,8 +3,6 @@
 The result is None for a member on another machine, and for one that belongs to another user.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Iterable, Iterator, Mapping

@@ -4,9 +4,7 @@ Another issuer or client leaves the refresh tokens behind, and a shorter `lifeti
 earlier. The leader is asked for the names.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from nefia.api.hub.provider_change import LifetimePreview, ProviderPreview
 from nefia.api.values import Duration
@@ -14,9 +12,12 @@ from nefia.base.errors import NefiaError
 from nefia.base.text import format_days
 from nefia.cli.framework import Setup
 from nefia.cli.output import line, note
-
-if TYPE_CHECKING:
-    from nefia.config import Config
+lazy from nefia.config import Config
+lazy from nefia.config.parsing.services_block import services_in
+lazy from nefia.config.push.bundle import Bundle
+lazy from nefia.config.push.provider_changes import openid_in
+lazy from nefia.config.push.store import PushStore
+lazy from nefia.config.schema.portal import DEFAULT_LIFETIME_HOURS
 
 
 def show_left_behind(setup: Setup, config: Config, bundle: bytes) -> None:
@@ -71,16 +72,10 @@ def _preview_of(openid: dict[str, Any]) -> ProviderPreview:
 
 
 def _lifetime_of(openid: dict[str, Any]) -> Duration:
-    from nefia.config.schema.portal import DEFAULT_LIFETIME_HOURS
-
     return Duration(openid.get("lifetime", f"{DEFAULT_LIFETIME_HOURS}h"))
 
 
 def _openid_in(bundle: bytes) -> dict[str, Any]:
-    from nefia.config.parsing.services_block import services_in
-    from nefia.config.push.bundle import Bundle
-    from nefia.config.push.provider_changes import openid_in
-
     return openid_in(services_in(Bundle.decode(bundle).services))
 
 
@@ -89,8 +84,6 @@ def _installed_openid(config: Config) -> dict[str, Any]:
 
     This node's nefia.yaml cannot tell, since it already has the edits that are being pushed.
     """
-    from nefia.config.push.store import PushStore
-
     assert config.path is not None
     store = PushStore(config.path)
     try:

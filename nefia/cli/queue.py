@@ -1,7 +1,5 @@
 """`nefia queue`: the cluster's task queue."""
 
-from __future__ import annotations
-
 import click
 
 from nefia.cli.framework import Group, LazyCommands

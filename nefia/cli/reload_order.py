@@ -4,8 +4,6 @@ Only a node that lists a unit gates it. So an enabled unit would go on running o
 while the leader shows it as a service.
 """
 
-from __future__ import annotations
-
 import os
 
 from nefia.api.cluster import GetMembers, GetStatus

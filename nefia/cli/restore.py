@@ -5,8 +5,6 @@ machine has conflicting files, or if a node of the old cluster still answers. On
 write the files, and the data directory of a new cluster with this node as its only member.
 """
 
-from __future__ import annotations
-
 import errno
 import grp
 import os
@@ -19,9 +17,13 @@ import time
 from collections.abc import Container, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO
+from typing import BinaryIO
+lazy import hashlib
+lazy from io import BytesIO
 
 import click
+lazy import trio
+lazy from attrs import asdict, evolve
 
 from nefia.api.cluster import GetStatus
 from nefia.base.errors import (
@@ -51,16 +53,31 @@ from nefia.cli.output import line, note, show
 from nefia.cli.snapshot import dated, described, named
 from nefia.cli.units import how_to_start
 from nefia.tls.keystore import write_file
-
-if TYPE_CHECKING:
-    from io import BytesIO
-
-    from nefia.config import Config
-    from nefia.config.files.sets import FileSet
-    from nefia.storage.backup.archive import ArchivedFile, Backup, Manifest
-    from nefia.storage.backup.encryption import SealedFile
-    from nefia.storage.backup.revived_keys import RevivedKey
-    from nefia.storage.snapshot.backup import Summary
+lazy from nefia.api.remarks.data import AFTER_RECOVERY
+lazy from nefia.config import Config, place_of_config
+lazy from nefia.config.data_places import has_places
+lazy from nefia.config.files.sets import FileSet
+lazy from nefia.config.files.writing import check, install, overwritten
+lazy from nefia.config.kinds import portal_hosts
+lazy from nefia.config.loader import load_unchecked
+lazy from nefia.config.parsing.reader import yaml_text
+lazy from nefia.config.parsing.writer import has_only_comments, with_cluster
+lazy from nefia.config.privacy import OWNER_AND_GROUP, keep_private
+lazy from nefia.config.push import DIRECTORY
+lazy from nefia.config.service_files import directory_of
+lazy from nefia.daemon.runtime import make_state_dir
+lazy from nefia.migrations import carried_over
+lazy from nefia.node.cluster.from_backup import restore_cluster
+lazy from nefia.storage import files
+lazy from nefia.storage.backup.archive import ArchivedFile, Backup, Manifest, unpack
+lazy from nefia.storage.backup.encryption import SealedFile
+lazy from nefia.storage.backup.keys import with_new_keys
+lazy from nefia.storage.backup.recipients import parse_identities
+lazy from nefia.storage.backup.revived_keys import RevivedKey, revived_keys
+lazy from nefia.storage.file_store import RESTORE_MARKER, open_store
+lazy from nefia.storage.locking import DirectoryLock
+lazy from nefia.storage.recovery.execute import DIAL_SECONDS, answering_members
+lazy from nefia.storage.snapshot.backup import Summary, opened, summarize, user_errors
 
 JOURNAL = ".restore-digests"
 """While a restore runs, this file beside nefia.yaml has the SHA-256 of each file that it writes.
@@ -111,12 +128,6 @@ def restore(
     files, the keys and the state. It overwrites only what a service's `files:` names, and keeps a
     copy of that. The old nodes must stay off. With - for FILE, it reads the backup from stdin.
     """
-    from attrs import asdict
-
-    from nefia.storage.backup.keys import with_new_keys
-    from nefia.storage.backup.revived_keys import revived_keys
-    from nefia.storage.snapshot.backup import summarize
-
     shown = Path("the input" if file == STREAM else file)  # Only messages use it.
     with _source(file) as source:
         backup, digest = _open(source, shown, digest, identity, passphrase_file, dry_run=dry_run)
@@ -158,16 +169,11 @@ def restore(
 
 
 def _note_data(config: Config) -> None:
-    from nefia.api.remarks.data import AFTER_RECOVERY
-    from nefia.config.data_places import has_places
-
     if any(map(has_places, config.services)):
         note(AFTER_RECOVERY)
 
 
 def _note_portal(config: Config) -> None:
-    from nefia.config.kinds import portal_hosts
-
     for host in portal_hosts(config):
         # Browsers make passkeys only for a host name.
         option = "" if ip_of(host) else " --passkey"
@@ -201,9 +207,6 @@ def _open(
     dry_run: bool,
 ) -> tuple[Backup, str]:
     """Return the decrypted backup, and the file's SHA-256."""
-    from nefia.storage.backup.archive import unpack
-    from nefia.storage.backup.encryption import SealedFile
-
     if digest is not None and not re.fullmatch(r"[0-9a-fA-F]{64}", digest.strip()):
         raise InvalidArgument("--sha256 must be the 64 hex digits that nefia backup has printed")
     sealed = SealedFile(source, file)
@@ -236,8 +239,6 @@ def _require_digest(file: Path, found: str, expected: str | None) -> None:
 def _decrypt(
     sealed: SealedFile, file: Path, identity: Path | None, passphrase_file: Path | None
 ) -> BytesIO:
-    from nefia.storage.backup.recipients import parse_identities
-
     if not sealed.has_passphrase:
         if identity is None:
             raise InvalidArgument(
@@ -322,8 +323,6 @@ def _mistakes(setup: Setup, path: Path) -> list[str]:
 
 def _note_invalid(config: Config, sets: Sequence[FileSet]) -> None:
     """Run the validators. They cannot refuse a restore, since no better files are left."""
-    from nefia.config.files.writing import check
-
     for each in sets:
         try:
             check(config, [each])
@@ -337,11 +336,6 @@ def _note_invalid(config: Config, sets: Sequence[FileSet]) -> None:
 
 def _with_config(backup: Backup, addr: str | None) -> dict[Path, ArchivedFile]:
     """Return nefia.yaml without the old nodes, and with this machine's address."""
-    from attrs import evolve
-
-    from nefia.config.parsing.reader import yaml_text
-    from nefia.config.parsing.writer import with_cluster
-
     manifest = backup.manifest
     path = Path(manifest.config)
     values: dict[str, object] = {"peers": []}
@@ -378,8 +372,6 @@ def _require_bare(
     setup: Setup, manifest: Manifest, files: Mapping[Path, ArchivedFile], addr: str | None
 ) -> None:
     """Raise unless this machine can take the files without losing anything."""
-    from nefia.config import place_of_config
-
     path = place_of_config(setup.config, os.environ, is_root=os.geteuid() == 0)
     if os.path.abspath(path) != manifest.config:
         raise InvalidArgument(
@@ -408,8 +400,6 @@ def _require_bare(
 
 def _is_taken(path: Path, file: ArchivedFile, manifest: Manifest) -> bool:
     """Return whether something else is at `path`. The package's empty nefia.yaml does not count."""
-    from nefia.config.parsing.writer import has_only_comments
-
     try:
         content = path.read_bytes()
     except OSError:
@@ -420,8 +410,6 @@ def _is_taken(path: Path, file: ArchivedFile, manifest: Manifest) -> bool:
 
 
 def _digest(content: bytes) -> bytes:
-    import hashlib
-
     return hashlib.sha256(content).hexdigest().encode()
 
 
@@ -435,8 +423,6 @@ def _journaled(manifest: Manifest) -> set[bytes]:
 
 def _require_no_data(data_dir: Path) -> None:
     """Raise unless the directory is empty, or has only the data of a killed restore."""
-    from nefia.storage.file_store import RESTORE_MARKER
-
     names = {each.name for each in data_dir.glob("*")} - {"lost+found"}
     if names and RESTORE_MARKER not in names:
         raise Conflict(
@@ -447,10 +433,6 @@ def _require_no_data(data_dir: Path) -> None:
 
 
 def _require_off(summary: Summary) -> None:
-    import trio
-
-    from nefia.storage.recovery.execute import answering_members
-
     members = [each for each in summary.info.place.configuration.members if each.address]
     for member in trio.run(answering_members, members):
         raise RecoveryRefused(
@@ -468,10 +450,6 @@ def _require_off(summary: Summary) -> None:
 
 
 async def _resolves(address: str) -> bool:
-    import trio
-
-    from nefia.storage.recovery.execute import DIAL_SECONDS
-
     with trio.move_on_after(DIAL_SECONDS), suppress(OSError, ValueError):
         return bool(await trio.socket.getaddrinfo(*parse_address(address)))
     return False
@@ -489,14 +467,6 @@ def _install(
 
     After a crash, `JOURNAL` and `RESTORE_MARKER` show the next run what it may replace.
     """
-    import trio
-
-    from nefia.config.loader import load_unchecked
-    from nefia.config.privacy import OWNER_AND_GROUP, keep_private
-    from nefia.daemon.runtime import make_state_dir
-    from nefia.migrations import carried_over
-    from nefia.storage.backup.archive import ArchivedFile
-
     journal = Path(backup.manifest.config).with_name(JOURNAL)
     left = _journaled(backup.manifest)
     digests = left | {_digest(file.content) for file in files.values()}
@@ -536,11 +506,6 @@ def _install(
 
 def _install_sets(config: Config, sets: Sequence[FileSet], undo: ExitStack) -> None:
     """Install the services' `files:`, after copying those that are replaced or deleted."""
-    from nefia.config.files.writing import install, overwritten
-    from nefia.config.push import DIRECTORY
-    from nefia.config.service_files import directory_of
-    from nefia.storage.backup.archive import ArchivedFile
-
     kept = directory_of(config) / DIRECTORY / REPLACED
     lost = overwritten(config, sets)
     for path, content in lost.items():
@@ -594,11 +559,6 @@ def _write(
 @contextmanager
 def _marked_unfinished(data_dir: Path, undo: ExitStack) -> Iterator[None]:
     """Provide an empty data directory, which no daemon opens until the block has succeeded."""
-    from nefia.storage import files
-    from nefia.storage.file_store import RESTORE_MARKER
-    from nefia.storage.locking import DirectoryLock
-    from nefia.storage.snapshot.backup import user_errors
-
     marker = data_dir / RESTORE_MARKER
 
     def empty() -> None:
@@ -627,10 +587,6 @@ def _marked_unfinished(data_dir: Path, undo: ExitStack) -> Iterator[None]:
 
 
 async def _write_data(config: Config, backup: Backup, summary: Summary) -> str:
-    from nefia.node.cluster.from_backup import restore_cluster
-    from nefia.storage.file_store import open_store
-    from nefia.storage.snapshot.backup import opened
-
     address = config.cluster.advertise_addr if config.cluster.enabled else ""
     store = await open_store(config.data_dir, config.node_id, restoring=True)
     try:

@@ -1,7 +1,5 @@
 """Retries a change until a failover or a restart of the daemon is over."""
 
-from __future__ import annotations
-
 import sys
 
 from nefia.admin.attempts import DECISIVE, TRANSIENT

@@ -1,7 +1,5 @@
 """The top-level `nefia` group, and the commands that belong to no other group."""
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -4,8 +4,6 @@ The command only signs and commits the plan (`tls.ca_rotation`). The daemons car
 finish it whatever happens to the command.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """`nefia service`: list and control the services that the leader runs."""
 
-from __future__ import annotations
-
 import click
 
 from nefia.api.cluster import ServiceList, ServiceReload, ServiceRestart, ServiceStart, ServiceStop
@@ -14,6 +12,7 @@ from nefia.cli.framework import SLOW_SECONDS, Group, Setup, pass_setup
 from nefia.cli.options import argument_or_option, changing, reading_state
 from nefia.cli.output import Cells, form, line, note, show, show_data, show_table
 from nefia.cli.service_logs import logs
+lazy from nefia.config.schema.service_base import LONGEST
 
 POLL_SECONDS = 0.5
 """How often a command that waits for jobs asks the leader about them."""
@@ -86,8 +85,6 @@ def stop(setup: Setup, name: str) -> None:
 
     It stays stopped after a failover. The command waits until a worker's jobs have ended.
     """
-    from nefia.config.schema.service_base import LONGEST
-
     timeout = setup.timeout or SLOW_SECONDS + parse_duration(LONGEST)
     answer = setup.answer(ServiceStop(name), timeout=timeout)
     found = answer.result.service

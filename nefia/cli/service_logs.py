@@ -1,7 +1,5 @@
 """`nefia service logs`: print what a service has printed, on whichever members it has run."""
 
-from __future__ import annotations
-
 import re
 import time
 from contextlib import suppress

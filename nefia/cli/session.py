@@ -1,7 +1,5 @@
 """`nefia session`: replicated records of SSH sessions, which survive a failover."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click
@@ -20,6 +18,8 @@ from nefia.cli.framework import Group, Setup, given, pass_setup
 from nefia.cli.options import changing, reading_state, timeout_option
 from nefia.cli.output import show, show_data, show_error, show_record, show_records
 from nefia.cli.paging import LIMIT_RANGE, show_list
+lazy from nefia.cli.sessions.execution import run_in_session
+lazy from nefia.cli.sessions.ssh import EXIT_SSH_FAILED
 
 
 @click.group(cls=Group)
@@ -88,9 +88,6 @@ def execute(
     The output and the exit code are the command's own. If ssh or nefia fails, the exit code is 255.
     Stopping this command or ssh does not stop the remote command.
     """
-    from nefia.cli.sessions.execution import run_in_session
-    from nefia.cli.sessions.ssh import EXIT_SSH_FAILED
-
     try:
         return run_in_session(setup, session_id, command, ssh_config)
     except NefiaError as error:

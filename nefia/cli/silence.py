@@ -1,7 +1,5 @@
 """Tells the reader early that the daemon does not answer, while the command keeps waiting."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

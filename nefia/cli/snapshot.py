@@ -1,14 +1,12 @@
 """`nefia snapshot`: back up, inspect and restore the replicated state."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -58,13 +56,18 @@ from nefia.cli.output import (
     write_data,
 )
 from nefia.cli.paging import all_pages
-
-if TYPE_CHECKING:
-    from nefia.admin.client import Answer
-    from nefia.api.status import Status
-    from nefia.state.commands.cluster import VpnInRestore
-    from nefia.storage.snapshot.backup import Summary
-    from nefia.storage.snapshot.format import SnapshotInfo
+lazy from nefia.admin.client import Answer
+lazy from nefia.api.status import Status
+lazy from nefia.cli.formats import to_yaml
+lazy from nefia.cli.hub.tunnel.policy_file import document
+lazy from nefia.cli.snapshot_changes import changes
+lazy from nefia.hub.access.edits import shown
+lazy from nefia.state.commands.cluster import VpnInRestore
+lazy from nefia.state.records import AccessPolicy
+lazy from nefia.state.restore import encode_step, require_level, steps
+lazy from nefia.storage.snapshot.backup import Summary, newest_in, opened, summarize
+lazy from nefia.storage.snapshot.backup import save as write
+lazy from nefia.storage.snapshot.format import SnapshotInfo
 
 SNAPSHOT_TIMEOUT_SECONDS = 600.0
 """A snapshot of a million tasks takes several seconds on a busy machine."""
@@ -96,8 +99,6 @@ def save(setup: Setup, file: Path) -> None:
     The backup has the state that this node has applied. If no daemon is running, it is the newest
     snapshot on disk. The command fails if the file may be out of date, although it has written it.
     """
-    from nefia.storage.snapshot.backup import save as write
-
     source, saved_ms = current_snapshot(setup, setup.load().data_dir)
     summary = write(source, file, saved_ms)
     info = summary.info
@@ -120,8 +121,6 @@ def outdated_copy() -> Conflict:
 def current_snapshot(setup: Setup, data_dir: Path) -> tuple[Path, int]:
     """Return the directory of this node's newest state, and the UTC time at which that was the
     cluster's state. If the cluster may have later changes, the time is 0 and a note says why."""
-    from nefia.storage.snapshot.backup import newest_in
-
     try:
         why_stale = _catch_up(setup)
         saved_ms = 0 if why_stale else time.time_ns() // 1_000_000
@@ -184,8 +183,6 @@ def _leaders_last_index(setup: Setup) -> int:
 @click.option("--service", metavar="NAME", help="The tunnel for --policy, if there are several.")
 def inspect(file: Path, policy: bool, service: str | None) -> None:
     """Verify the backup in FILE, and show what it holds."""
-    from nefia.storage.snapshot.backup import summarize
-
     if service and not policy:
         raise InvalidArgument("--service needs --policy")
     summary = summarize(file)
@@ -202,11 +199,6 @@ def inspect(file: Path, policy: bool, service: str | None) -> None:
 
 
 def _print_policy(summary: Summary, service: str | None) -> None:
-    from nefia.cli.formats import to_yaml
-    from nefia.cli.hub.tunnel.policy_file import document
-    from nefia.hub.access.edits import shown
-    from nefia.state.records import AccessPolicy
-
     policies = {each.service: AccessPolicy() for each in summary.peers}
     for each in summary.policies:
         if each.service not in policies or not policies[each.service].is_restricted:
@@ -256,10 +248,6 @@ def restore(
     every later term, task token and version of a key is larger than any earlier one. The services
     restart, which interrupts running jobs, and the VPN for a moment.
     """
-    from nefia.cli.snapshot_changes import changes
-    from nefia.state.restore import encode_step, require_level, steps
-    from nefia.storage.snapshot.backup import opened, summarize
-
     if old_rights:
         raise no_old_rights("--old-rights")
     summary = summarize(file)

@@ -3,8 +3,6 @@
 Their values are the data of users' programs, and may be secret. So they are not shown.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode
 from collections.abc import Iterable
 from pathlib import Path

@@ -10,8 +10,6 @@ Without a configuration it waits for `START`, not for the file: `nefia setup` wr
 several steps, and creates the cluster before a daemon may run.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -1,7 +1,5 @@
 """Cleans up the tasks that `bench` and `drill` push. A long delay hides them from workers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial

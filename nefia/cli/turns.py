@@ -1,7 +1,5 @@
 """Lets commands that write the same files take turns, as parallel runs of a playbook need."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import time

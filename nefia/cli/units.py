@@ -1,7 +1,5 @@
 """Starts nefia for the commands that set up a machine: by systemd, or in its container."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess
@@ -14,6 +12,7 @@ from nefia.base.container import START, SUPERVISOR_SOCKET, is_container
 from nefia.base.errors import InvalidArgument, NefiaError, Permission, ServiceFailed
 from nefia.cli.framework import Setup
 from nefia.cli.node_client import poll_until
+lazy from nefia.base.places import SYSTEM_CONFIG, find_config
 
 UNIT = "nefia.service"
 START_SECONDS = 120.0
@@ -27,8 +26,6 @@ def require_units(setup: Setup) -> Path:
     The systemd units and the container always use the system's configuration, so a `--config` or
     `--state-dir` that names something else is refused.
     """
-    from nefia.base.places import SYSTEM_CONFIG, find_config
-
     if os.geteuid() != 0:
         raise Permission("only root can set up this machine", hint="run the command with sudo")
     named = setup.config or os.environ.get("NEFIA_CONFIG") or find_config(None, os.environ)

@@ -1,16 +1,18 @@
 """`nefia watch`, `nefia why` and `nefia cluster watch`: three views of what a node sees."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 import msgspec
+lazy from rich.console import Console, Group, RenderableType
+lazy from rich.live import Live
+lazy from rich.table import Table
+lazy from rich.text import Text
 
 from nefia.admin.client import AdminClient
 from nefia.admin.verdict import Verdict, ask_recorded, ask_verdict, verdict_of
@@ -28,10 +30,6 @@ from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import duration, reading, streaming
 from nefia.cli.output import cell, is_data, show, show_event, with_code
 from nefia.cli.silence import telling_of_silence
-
-if TYPE_CHECKING:
-    from rich.console import RenderableType
-    from rich.text import Text
 
 CHANGE_WIDTH = 10
 TOPIC_WIDTH = 10
@@ -144,8 +142,6 @@ def live(setup: Setup, interval: float) -> None:
         for each in _observations(setup, interval):
             show_event(each, "")
         return
-    from rich.console import Console
-    from rich.live import Live
 
     if not sys.stdout.isatty():
         Console().print(*map(frame, _observations(setup, interval)))
@@ -195,8 +191,6 @@ def _observations(setup: Setup, interval: float) -> Iterator[Observation]:
 
 
 def frame(seen: Observation) -> RenderableType:
-    from rich.console import Group
-
     parts: list[RenderableType] = []
     if seen.status and seen.verdict:
         parts.append(_headline(seen.status, seen.verdict))
@@ -234,8 +228,6 @@ def _headline(status: Status, verdict: Verdict) -> Text:
 
 def _table(headers: tuple[str, ...], rows: list[Iterable[object]]) -> list[RenderableType]:
     """Return a blank line and the table, or nothing if it has no rows."""
-    from rich.table import Table
-
     table = Table(*headers, box=None, pad_edge=False, header_style="bold")
     for row in rows:
         table.add_row(*(_text(text, STATE_STYLES.get(text, "")) for text in map(cell, row)))
@@ -244,6 +236,4 @@ def _table(headers: tuple[str, ...], rows: list[Iterable[object]]) -> list[Rende
 
 def _text(text: str, style: str = "") -> Text:
     """Make all of a frame's text here, since rich would pass escape sequences on."""
-    from rich.text import Text
-
     return Text(without_controls(text), style)

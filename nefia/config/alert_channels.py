@@ -4,8 +4,6 @@ Its URLs are secrets. So it travels like a service's key file: in a signed push,
 server and into a backup, but never through the log or to a witness.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Annotated

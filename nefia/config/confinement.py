@@ -5,8 +5,6 @@ confined, unless the machine has no Landlock, or it runs under `nefia dev`, whos
 disk.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 import re

@@ -1,7 +1,5 @@
 """Finds the directories behind a service's `data` and `shared_data`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Compares two configurations, for a reload and for detecting drift between nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 

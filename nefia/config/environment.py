@@ -1,7 +1,5 @@
 """Works out the variables that a service's commands get, and where their programs are found."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 

@@ -5,8 +5,6 @@ files. Validation, `config push`, `backup` and the search for drift all need to 
 They ask `kind_of`, and have no case for each kind themselves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path

@@ -3,11 +3,8 @@
 The environment and whether the user is root are parameters, not read from the process.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from attrs import evolve
 
@@ -25,11 +22,11 @@ from nefia.config.schema.top_level import (
     RaftConfig,
     WorkerSocketConfig,
 )
-
-if TYPE_CHECKING:
-    from nefia.config.parsing.reader import Values
-    from nefia.config.schema.services import ServiceConfig
-    from nefia.config.validation.findings import Check
+lazy from nefia.config.confinement import with_development_mark
+lazy from nefia.config.parsing.reader import Values, parse_text, read_file
+lazy from nefia.config.schema.services import ServiceConfig
+lazy from nefia.config.validation.checks import check
+lazy from nefia.config.validation.findings import Check
 
 
 def load(
@@ -44,10 +41,6 @@ def load(
 
     Raises InvalidConfiguration with all errors at once, and Permission if the file is unreadable.
     """
-    from nefia.config.confinement import with_development_mark
-    from nefia.config.parsing.reader import read_file
-    from nefia.config.validation.checks import check
-
     report = Report(path)
     values = read_file(path, report)
     config = with_development_mark(_build(values, path, state_dir, environ, is_root))
@@ -64,8 +57,6 @@ def load_unchecked(
 
     Only the node's identity and its directories are sure to be right. Start no service from it.
     """
-    from nefia.config.parsing.reader import read_file
-
     report = Report(path)
     values = read_file(path, report)
     if any(map(report.is_faulty, ("state_dir", "cluster.data_dir", "cluster.node_id"))):
@@ -78,9 +69,6 @@ def services_in_text(config: Config, text: str) -> tuple[ServiceConfig, ...]:
 
     Raises InvalidConfiguration if the text is not YAML.
     """
-    from nefia.config.confinement import with_development_mark
-    from nefia.config.parsing.reader import parse_text
-
     assert config.path is not None
     values = parse_text(text, Report(config.path))
     services: Values = {"services": tuple(_services(values.get("services", ())))}
@@ -92,8 +80,6 @@ def read_state_dir(path: Path) -> Path | None:
 
     Raises InvalidConfiguration and Permission.
     """
-    from nefia.config.parsing.reader import read_file
-
     report = Report(path)
     configured: Path | None = read_file(path, report).get("state_dir")
     if report.is_faulty("state_dir"):

@@ -1,7 +1,5 @@
 """Keeps nefia.yaml from other users, since it holds the passwords of `env`."""
 
-from __future__ import annotations
-
 import grp
 import os
 import stat

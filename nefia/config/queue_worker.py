@@ -4,8 +4,6 @@ A *worker* is a service whose planned stop waits for its jobs (`ServiceBase.is_w
 that is `nefia queue work` is one without saying so.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import takewhile
 from typing import Protocol

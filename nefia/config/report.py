@@ -1,7 +1,5 @@
 """Collects the errors in nefia.yaml, so that all are reported at once, with their lines."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import NoReturn
 

@@ -5,8 +5,6 @@ with `#!`, or if it follows an interpreter, as in `python app.py` or `. lib.sh`.
 cannot see what a variable holds, or what a compiled program runs.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections import deque

@@ -7,8 +7,6 @@ and this node's own keys, settings and data are never copied (`is_own`, `require
 What a service lists under `files:` is copied by `nefia.config.files` instead.
 """
 
-from __future__ import annotations
-
 import grp
 import os
 import stat

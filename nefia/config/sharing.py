@@ -1,7 +1,5 @@
 """Works out which services share files or data. It goes by the paths as they are written."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cached_property
 from pathlib import PurePath

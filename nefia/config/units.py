@@ -1,7 +1,5 @@
 """Reads what systemd says of units: their command lines, and the files that they consist of."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

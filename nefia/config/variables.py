@@ -5,8 +5,6 @@ anybody can guess. Only the service's own variables count, since `$1` or `$remot
 for the program.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Collection, Iterator, Sequence

@@ -8,8 +8,6 @@ Cancelling an outer scope would cancel all of them at once. So `Daemon.stop` fir
 transfer leadership and say goodbye to its peers, and only then cancels the rest.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import secrets
@@ -19,7 +17,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iter
 from contextlib import asynccontextmanager
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING
 
 import structlog
 import trio
@@ -119,13 +116,11 @@ from nefia.services.guarded import promotion_file
 from nefia.services.logs import LogCollector
 from nefia.services.systemd_units import gated_slices, gated_units
 from nefia.storage.file_store import FileStore, open_store
-
-if TYPE_CHECKING:
-    from nefia.daemon.http.server import HttpListener
-    from nefia.provisioning.provisioner import Provisioner
-    from nefia.provisioning.reloader import CredentialsReloader
-    from nefia.services.guard_client.client import GuardClient
-    from nefia.state.application import Host
+lazy from nefia.daemon.http.server import HttpListener
+lazy from nefia.provisioning.provisioner import Provisioner
+lazy from nefia.provisioning.reloader import CredentialsReloader
+lazy from nefia.services.guard_client.client import GuardClient
+lazy from nefia.state.application import Host
 
 FIRST_RESTART_SECONDS = 1.0
 MAX_RESTART_SECONDS = 30.0

@@ -1,7 +1,5 @@
 """The key-value store for a program that embeds a node: `node.kv`."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextvars import ContextVar
 from typing import Any

@@ -4,8 +4,6 @@ The node has everything that a daemon has, including the admin socket. Signals a
 left to the program. See docs/guides/embedding.md; `nefia` exports the public names.
 """
 
-from __future__ import annotations
-
 import inspect
 import json
 import os

@@ -3,8 +3,6 @@
 With that file, the members find each other even if the name server is down when they start.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable
 from pathlib import Path

@@ -4,8 +4,6 @@ If the data are lost or emptied, the node asks these peers before it creates a n
 also protects a node whose nefia.yaml lists no `peers`, such as the first node of a cluster.
 """
 
-from __future__ import annotations
-
 import json
 from functools import partial
 from pathlib import Path

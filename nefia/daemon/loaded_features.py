@@ -4,8 +4,6 @@ What the services need is loaded on every node, at its start or by the reload th
 takeover imports nothing. A request, such as a restore on a node without tunnels, loads the rest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import trio

@@ -5,8 +5,6 @@ does not end the daemon. `sys.stderr` is not used, because its buffer would keep
 fail again at the exit.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import threading

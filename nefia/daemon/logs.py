@@ -1,7 +1,5 @@
 """Sets up a node's log: key=value lines, shorter ones for the journal, or JSON."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping, MutableMapping
 from typing import Any, TextIO, cast

@@ -1,7 +1,5 @@
 """The entry point of `nefia daemon`."""
 
-from __future__ import annotations
-
 import os
 
 from nefia.base import open_files

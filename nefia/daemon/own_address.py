@@ -1,7 +1,5 @@
 """Finds out why no member connects to this node: its address is gone, or its port is closed."""
 
-from __future__ import annotations
-
 import errno
 import socket
 from collections.abc import Callable, Sequence

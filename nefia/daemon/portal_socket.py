@@ -3,8 +3,6 @@
 A standby serves it too: creating it during a failover could block the daemon on a stalled disk.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 import structlog

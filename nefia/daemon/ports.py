@@ -1,7 +1,5 @@
 """Opens the daemon's ports, and retries transient errors such as an address that comes up late."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

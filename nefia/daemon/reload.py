@@ -1,7 +1,5 @@
 """Reloads nefia.yaml on SIGHUP. The status warns for as long as a change is not in force."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping, Sequence
 

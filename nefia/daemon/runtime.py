@@ -1,7 +1,5 @@
 """The daemon's process environment: its state directory, systemd, and the garbage collector."""
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import os

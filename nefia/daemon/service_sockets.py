@@ -8,8 +8,6 @@ container may run as any user, so a project's socket is open to all, but lies in
 only root can reach. Each container gets that directory as a mount.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 from collections.abc import Awaitable, Callable, Collection

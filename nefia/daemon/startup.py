@@ -1,7 +1,5 @@
 """What `nefia daemon` does before it reads nefia.yaml. It runs before the slow imports."""
 
-from __future__ import annotations
-
 import os
 import signal
 from pathlib import Path

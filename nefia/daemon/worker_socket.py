@@ -4,8 +4,6 @@ The socket has a directory of its own, which is never removed or replaced. A con
 the directory therefore finds the new socket after the daemon's restart.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Awaitable, Callable

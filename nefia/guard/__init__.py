@@ -20,8 +20,6 @@ it stays small and in memory, and it never blocks. See docs/design/guarantees.md
 * `__main__` starts the process, and `logger` writes its log.
 """
 
-from __future__ import annotations
-
 # The environment variables that every command of a service gets.
 NODE_ID, CLUSTER_ID, ROLE = "NEFIA_NODE_ID", "NEFIA_CLUSTER_ID", "NEFIA_ROLE"
 TERM, REASON = "NEFIA_TERM", "NEFIA_REASON"

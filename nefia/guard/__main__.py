@@ -7,8 +7,6 @@ option the guard listens at `<state-dir>/guard.sock`, as it does under systemd. 
 file with the services of nefia.yaml as JSON; their leftovers are removed before a daemon connects.
 """
 
-from __future__ import annotations
-
 import fcntl
 import getopt
 import os

@@ -3,8 +3,6 @@
 The guard starts its commands by `processes`, and the daemon by `base.command_runner`.
 """
 
-from __future__ import annotations
-
 import grp
 import os
 import pwd

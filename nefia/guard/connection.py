@@ -1,7 +1,5 @@
 """The guard's end of its connection to the daemon, and the daemon's process behind it."""
 
-from __future__ import annotations
-
 import select
 import socket
 from collections import deque

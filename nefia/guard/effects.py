@@ -13,8 +13,6 @@ Three fields recur:
   be renewed meanwhile. So for a call, any finite value means the lease's current end.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping
 from itertools import count

@@ -5,8 +5,6 @@ the other members know (`base.commitment`). With it, the next leader need not wa
 to run out. `fence_proof` decides when to send it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from nefia.base.system import send_datagrams

@@ -10,8 +10,6 @@ then. Both stay true for ever, so the secret may be sent repeatedly. After `PROO
 successor waits for it any more, and the guard may exit.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

@@ -6,8 +6,6 @@ daemon that finds recorded hooks (`services.guarded.promotions`) need not have t
 guard still runs, or has exited cleanly.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

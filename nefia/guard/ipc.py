@@ -10,8 +10,6 @@ A guard may still be running after an upgrade, so `GuardHello` carries the versi
 a machine share.
 """
 
-from __future__ import annotations
-
 from typing import Literal, TypeAlias, TypedDict
 
 import msgspec

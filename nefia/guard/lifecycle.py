@@ -13,8 +13,6 @@ A *run* is one pass of a service through these phases. Its `Plan` lists the step
 in which the node holds the lease and may run services.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Iterable, Mapping

@@ -5,8 +5,6 @@ has its own thread, so that a slow firewall reload does not keep addresses from 
 thread makes its calls in order, so a removal never overtakes the addition that it undoes.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import traceback

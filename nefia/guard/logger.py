@@ -5,8 +5,6 @@ non-blocking pipe, and a separate process copies from there. Lines that do not f
 counted and dropped.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -4,8 +4,6 @@ The loop blocks only in epoll, never on the daemon, a command, the log, a disk o
 the kernel. After an unexpected exception it fences all services before the guard exits.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import select

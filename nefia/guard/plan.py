@@ -4,8 +4,6 @@ To *fence* a service is to end it by force. `kinds` makes the plans. The rest of
 their steps in order, and knows nothing about the kinds of service.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
 from typing import TypeAlias

@@ -18,7 +18,7 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from functools import cached_property, lru_cache, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, NoReturn
+from typing import NoReturn
 
 from attrs import define, field
 
@@ -37,9 +37,7 @@ from nefia.guard.stop_relay import StopRelay
 from nefia.linux import cgroups
 from nefia.linux.cgroups import ServiceGroups
 from nefia.linux.syscalls import GroupDeathSignal, boottime, die_with
-
-if TYPE_CHECKING:  # The daemon imports this module too, and needs no effects.
-    from nefia.guard.effects import Spawn
+lazy from nefia.guard.effects import Spawn
 
 OWN_VARIABLES = SET_BY_NEFIA | {STOP_TIMEOUT, STATE_DIR, SOCKET, OWN_SOCKET, OWN_WORKER_SOCKET}
 """The variables that nefia gives to services. They hold no secrets."""

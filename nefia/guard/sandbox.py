@@ -3,8 +3,6 @@
 A hint goes by the command's output alone, since the guard must not wait for a disk.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from contextlib import suppress

@@ -23,8 +23,6 @@ with a longer lease and a shorter stop budget (`extension_of`). Renewals prolong
 start nothing. A new tenure of the same term takes its services back; any other end stops them.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping, Sequence
 

@@ -3,8 +3,6 @@
 The guard's `state_machine` enforces these shares, and the daemon plans with them.
 """
 
-from __future__ import annotations
-
 FENCE_AT = 0.5
 """The fraction of the stop budget in which services may stop gracefully."""
 FENCE_TAKES = 0.25

@@ -17,8 +17,6 @@ A loop that dies of the signal leaves its job behind, which then gets the signal
 spare that job, since it has the place in the tree that Celery has above.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from signal import Signals
 

@@ -11,8 +11,6 @@ lock, so the next guard waits for the watchdog's exit. Otherwise an old watchdog
 guard's services.
 """
 
-from __future__ import annotations
-
 import gc
 import math
 import os

@@ -5,8 +5,6 @@ port, but no client reaches it. This module lists the addresses and ports that c
 regularly has `dnat` follow them through the NAT rules.
 """
 
-from __future__ import annotations
-
 import math
 import socket
 from collections.abc import Iterator, Mapping, Sequence

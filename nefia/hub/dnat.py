@@ -7,8 +7,6 @@ reads the NAT rules, and follows the first packet of an arbitrary client through
 It reports only what is certain. A rule with a match that it does not know diverts nothing.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """What the hub adds to a daemon: the owners of its actions, and its services."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import dropwhile

@@ -3,8 +3,6 @@
 No restore undoes such a change, so the history has to say what the opposite change is.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import TypeAlias
 

@@ -1,7 +1,5 @@
 """The eligibility check that a gateway's host forwards, where nefia cannot turn that on."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 import trio

@@ -5,8 +5,6 @@ peers, from the tunnel's WireGuard file and from the replicated state. A directo
 so it is cached until the file or the state changes.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from itertools import batched

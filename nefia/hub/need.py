@@ -1,7 +1,5 @@
 """Decides whether a daemon has to load the hub. It imports none of the hub's behaviour."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

@@ -3,8 +3,6 @@
 Without it, the next failover would be the first to find out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import partial
 

@@ -3,8 +3,6 @@
 It binds the port for an instant, and neither listens nor sends.
 """
 
-from __future__ import annotations
-
 import errno
 import re
 import socket

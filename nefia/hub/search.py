@@ -4,8 +4,6 @@ Somebody at a help desk types "muller jurgen" for Jürgen Müller. So each word 
 itself, in any order, and neither case nor accents count.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """The `wireguard` service: the guard creates the link, and this module keeps its peers in sync."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import (

@@ -4,8 +4,6 @@ The standby works out which peers it would admit and what nftables would get, an
 load the modules that a start needs. The leader tells it which devices to call first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

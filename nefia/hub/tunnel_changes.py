@@ -4,8 +4,6 @@ Such a file is valid by itself. The harm shows only beside the running tunnel an
 state, so it is looked for in the check of a push, at a reload, and for `config check`.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Collection, Container, Mapping, Sequence
 from contextlib import suppress

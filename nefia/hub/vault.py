@@ -6,8 +6,6 @@ tunnel replace-key` keeps the secrets. If the key is just overwritten, they all 
 keep here only what can be had again.
 """
 
-from __future__ import annotations
-
 from typing import Self
 
 from nefia.base.errors import Conflict

@@ -5,8 +5,6 @@ A process cannot leave its cgroup by forking, by `setsid` or by clearing its env
 own, so nothing here waits for a disk. Source: the kernel's admin-guide/cgroup-v2.rst.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -3,8 +3,6 @@
 Only a fixed set of rights is handled, so a newer kernel forbids nothing more. See landlock(7).
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import struct

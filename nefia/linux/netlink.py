@@ -4,8 +4,6 @@ A library would make the guard large, and would allocate memory while it fences.
 plain bytes, which can be built in advance.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -6,8 +6,6 @@ Bare attribute numbers are those of linux/netfilter/nf_tables.h, each from an en
 the message of a set is NFTA_SET_NAME. Tests have nft itself read back what is built here.
 """
 
-from __future__ import annotations
-
 import errno
 import re
 import struct

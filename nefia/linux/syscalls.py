@@ -1,7 +1,5 @@
 """What fencing needs of Linux: timers on CLOCK_BOOTTIME, and signals at a death."""
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import math

@@ -4,8 +4,6 @@ The kernel answers by generic netlink (linux/wireguard.h). wireguard-go and its 
 socket, in the protocol of wireguard.com/xplatform.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 from contextlib import closing

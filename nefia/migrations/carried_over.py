@@ -8,8 +8,6 @@ both omissions are valid.
 that record along, and a new node writes an empty one.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

@@ -15,8 +15,6 @@ queue, the sessions and the requests is true. It selects these rules:
 These rules never change. fixtures/releases/e82f0cb holds the states that they must produce.
 """
 
-from __future__ import annotations
-
 from nefia.state.commands import Batch, Change, ClaimTasks, ClaimTasksV4, Command, RecordEvent
 
 BACKOFF_MS = (*(1000 << doublings for doublings in range(10)), 600_000)

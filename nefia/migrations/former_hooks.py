@@ -4,8 +4,6 @@ The setting `gateway` now does their work. The shell lines below are never run f
 reproduce the old text exactly, so that it can be told from the operator's own hooks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 NAT_TABLE = "nefia-nat-%i"

@@ -7,8 +7,6 @@ into `Drained(node="node-2")`.
 So before a released template is reworded, its old words must be added to `_RELEASED`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from contextlib import suppress

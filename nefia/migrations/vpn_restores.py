@@ -4,8 +4,6 @@ It replaced the peers with those of the snapshot. A peer that had been added sin
 key is not admitted, and its record only reserves its addresses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

@@ -7,8 +7,6 @@ A *stranger* is any node that is not a member. That includes a *guest*, to which
 link of its own in order to answer it.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from functools import partial

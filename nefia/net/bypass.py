@@ -15,8 +15,6 @@ cut that it has met. A new connection does not wait. A lane is therefore rediall
 That happens once for each cut. While pings are answered in time, no datagram is sent from here.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable, Sequence

@@ -6,8 +6,6 @@ calls.serve(LAST_SEEN, lambda peer, request: LastSeen(...))
 seen = await calls.ask("node-2", LAST_SEEN, LastSeenRequest(term), 0.5)
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any, Literal

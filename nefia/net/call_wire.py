@@ -8,8 +8,6 @@ stays short. A small message is sent at once.
 A *session* is the calls on a connection. It continues if a silent connection is replaced.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Hashable
 from enum import IntEnum

@@ -6,8 +6,6 @@ request that is repeated on a new connection (`caller`) is not performed again, 
 was lost is sent again.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping

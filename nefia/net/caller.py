@@ -12,8 +12,6 @@ requests, and the other side performs none twice (`callee`). That happens
 An idle connection carries nothing, not even pings.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Iterator

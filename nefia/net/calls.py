@@ -5,8 +5,6 @@ makes the call. All calls to one member share a *standing* connection, unless th
 as `alone`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Hashable, Mapping
 from functools import partial
 from inspect import isawaitable

@@ -6,8 +6,6 @@ not send raises `Malformed`. The owner of the connection catches both. Any other
 connection's tasks is a bug.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Awaitable, Callable
 from enum import IntEnum

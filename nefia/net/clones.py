@@ -5,8 +5,6 @@ the same node id and data, but each process has its own random *incarnation*. Th
 member's recorded address counts as the member (`Link.clone_refusal`).
 """
 
-from __future__ import annotations
-
 from nefia.api.remarks.net import ClonedNode
 from nefia.base.clock import NodeClock
 from nefia.net.handshake import Hello, Rejection

@@ -9,8 +9,6 @@ in the same rack, and keeps 200 kB under way on it. On such a short path, the re
 offers only a small window, which still suffices for a gigabit link.
 """
 
-from __future__ import annotations
-
 import fcntl
 import math
 import socket

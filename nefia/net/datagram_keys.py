@@ -12,8 +12,6 @@ port receives the secrets and hashes of `base.commitment`. No version can mistak
 either, since it is longer than a secret and is not hex text.
 """
 
-from __future__ import annotations
-
 import hmac
 import math
 import secrets

@@ -7,8 +7,6 @@ Anybody can send anything to this port at any rate. So oversized datagrams are d
 bounded number of unauthenticated ones is read each second; the kernel drops the rest.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack

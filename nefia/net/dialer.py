@@ -1,7 +1,5 @@
 """The dialling side: handshakes and probes."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from trio.abc import Stream

@@ -10,8 +10,6 @@ Answers travel on the lanes that their sender has dialled, so such a peer never 
 acknowledgement from this node.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import TypeAlias
 

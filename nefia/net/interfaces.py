@@ -6,8 +6,6 @@ connection begins with a `Hello`, which the peer answers with a `Welcome`. A *gu
 is no member, but is dialled so that it can be answered.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from itertools import count
 from random import Random

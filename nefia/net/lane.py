@@ -9,8 +9,6 @@ A lane gets a new connection in three ways:
   first, and then dialled again.
 """
 
-from __future__ import annotations
-
 import math
 from contextlib import suppress
 from enum import IntEnum

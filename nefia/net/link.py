@@ -5,8 +5,6 @@ A *lane* is a connection on which this node sends Raft messages. The peer accept
 also owns the connection for calls and the datagrams, and chooses among the peer's addresses.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 

@@ -4,8 +4,6 @@ When a process dies, its kernel closes its connections and refuses new ones. An 
 random id of one start of the peer's process. A peer that exits on purpose says *goodbye* first.
 """
 
-from __future__ import annotations
-
 import math
 
 REFUSAL_FRESH_SECONDS = 0.1

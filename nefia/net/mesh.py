@@ -6,8 +6,6 @@ mesh.set_peers({"node-2": PeerTarget("10.99.0.2:9700")})
 mesh.send(message)
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping, Sequence
 from random import Random

@@ -1,7 +1,5 @@
 """Keeps a cluster without mTLS away from public addresses, from which anybody could take part."""
 
-from __future__ import annotations
-
 from attrs import define
 
 from nefia.base.text import is_public

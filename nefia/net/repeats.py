@@ -5,8 +5,6 @@ heartbeat. An entry of 900 kB takes 1.5 s at 5 Mbit/s, so a dozen copies would q
 and every later entry behind those. Yet a connection loses nothing while it lasts.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

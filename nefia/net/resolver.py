@@ -5,8 +5,6 @@ only briefly for it, so a name server that fails or hangs neither parts the memb
 failover. An outdated address is safe, because the handshake checks who answers.
 """
 
-from __future__ import annotations
-
 import errno
 import math
 import socket

@@ -7,8 +7,6 @@ so a stalled receiver is noticed. At the end the receiver prepares the installat
 This module treats the data as opaque.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import TypeAlias
 

@@ -4,8 +4,6 @@ The CA may have issued certificates for other purposes, and for nodes that have 
 These rules use the revocations in the committed configuration.
 """
 
-from __future__ import annotations
-
 from attrs import frozen
 
 from nefia.base.streams import PeerCertificate

@@ -9,8 +9,6 @@ it. It is also checked by a timer if its next task is delayed, or if a woken cla
 task behind.
 """
 
-from __future__ import annotations
-
 import math
 from collections import OrderedDict, deque
 from collections.abc import Iterable

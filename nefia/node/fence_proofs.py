@@ -10,8 +10,6 @@ Every few seconds the leader also sends the public commitment, as a *greeting*. 
 a proof from that machine would arrive.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 import trio

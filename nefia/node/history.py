@@ -1,7 +1,5 @@
 """Records events in the cluster's replicated history, which `nefia cluster history` shows."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import structlog

@@ -6,8 +6,6 @@ lease on a task would therefore never expire. So the leader commits a *time entr
 The *retention* says when finished tasks and expired sessions are deleted.
 """
 
-from __future__ import annotations
-
 import math
 from contextlib import suppress
 

@@ -11,8 +11,6 @@ workers start again, and no client has noticed anything.
 interrupts the jobs that still run when it begins (`services.supervisor`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from enum import Enum, auto

@@ -1,7 +1,5 @@
 """The node's interface to the services, which the `services` package implements."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import cached_property

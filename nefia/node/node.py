@@ -1,7 +1,5 @@
 """`Node` builds the parts of one node, runs their tasks and routes the mesh's events to them."""
 
-from __future__ import annotations
-
 import math
 import secrets
 import time

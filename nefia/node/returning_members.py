@@ -6,8 +6,6 @@ announce themselves again when that member is first heard. They do so once more 
 reached this term, since it has fenced its own services by then.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from nefia.raft.core import Raft

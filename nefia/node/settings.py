@@ -4,8 +4,6 @@ There is one digest for each key of nefia.yaml that should be equal on all nodes
 file that the services use. `monitors.config_drift` compares them with the other members' digests.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 from collections.abc import Callable, Container, Mapping

@@ -3,8 +3,6 @@
 The status includes `evidence`, from which `admin.why` explains why there is or is not a leader.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator, Mapping
 from collections.abc import Set as AbstractSet

@@ -5,8 +5,6 @@ services and pass the leadership on. If two did so at once, the one that failed 
 the other's target was still catching up. So each holds this lock from its first check to its end.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 

@@ -1,7 +1,5 @@
 """Delivers this node's events to the clients of the `watch` action."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Collection, Iterator, Sequence

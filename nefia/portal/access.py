@@ -4,8 +4,6 @@ A form is sent twice. The first answer shows the effect, and carries the form's 
 digest of that preview. The daemon makes the change only while that digest still fits.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable
 from typing import Any

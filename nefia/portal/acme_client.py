@@ -4,8 +4,6 @@ The library's own loops begin at a new order. `advance` goes on from any state o
 a new leader finishes the one that the last has begun.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from contextlib import suppress

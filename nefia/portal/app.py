@@ -1,7 +1,5 @@
 """The portal's routes, and the pages for what goes wrong on any of them."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import structlog

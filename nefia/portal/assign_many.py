@@ -1,7 +1,5 @@
 """The pages that give a list of devices to people: the list, and its preview."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 from starlette.responses import Response
 

@@ -1,7 +1,5 @@
 """The page that shows who has changed what."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 from starlette.responses import Response
 

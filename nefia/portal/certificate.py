@@ -7,8 +7,6 @@ or escapes a pause. Only the time of the next question about an early renewal is
 process asks at once.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import ssl

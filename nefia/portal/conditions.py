@@ -1,7 +1,5 @@
 """Words the cluster's conditions for an administrator, who may have no shell on the machines."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

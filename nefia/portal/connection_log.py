@@ -1,7 +1,5 @@
 """The page that says who was connected, when, and from where."""
 
-from __future__ import annotations
-
 from datetime import time
 
 from starlette.responses import Response

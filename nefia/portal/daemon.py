@@ -1,7 +1,5 @@
 """The portal's client of the daemon's socket."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable
 from pathlib import Path

@@ -5,8 +5,6 @@ the handler then goes on to show the form again, with the errors in `wrong`. A f
 is a *seeded* page (see `handout`).
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 from urllib.parse import urlencode

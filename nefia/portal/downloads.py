@@ -4,8 +4,6 @@ The embedded browsers of phones do not save a `data:` link. No other site can ma
 a file, because a form has to come from the portal's origin.
 """
 
-from __future__ import annotations
-
 import csv
 import io
 import re

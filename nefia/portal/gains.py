@@ -5,8 +5,6 @@ page that shows it. That page sends the same form again, with a digest of what i
 handler repeats the dry run, so a gain that has appeared meanwhile leads to a new question.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Sequence
 from hashlib import sha256

@@ -1,7 +1,5 @@
 """The pages on which administrators list and revoke invitations, and end sign-ins."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from starlette.responses import Response

@@ -1,7 +1,5 @@
 """The pages that list the groups, show one, and move its people to another."""
 
-from __future__ import annotations
-
 from urllib.parse import urlencode
 
 from starlette.responses import Response

@@ -3,8 +3,6 @@
 Only a header says what a column is. Without one, each line is one name or one email address.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -5,8 +5,6 @@ and needs another key for the same device. So the form comes with a *seed*, a ra
 `retry_secret` is derived from the seed, and shows the daemon that the same browser is asking.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 import unicodedata

@@ -1,7 +1,5 @@
 """The pages that give a device to a person or to nobody: first to whom, and then what it keeps."""
 
-from __future__ import annotations
-
 from urllib.parse import urlencode
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The pages that invite somebody: first who it is, and then their device."""
 
-from __future__ import annotations
-
 from urllib.parse import urlencode
 
 from starlette.responses import RedirectResponse, Response

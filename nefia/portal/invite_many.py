@@ -1,7 +1,5 @@
 """The pages that invite a list of people: the list, its preview, and their links."""
 
-from __future__ import annotations
-
 from attrs import evolve
 from starlette.responses import Response
 

@@ -5,8 +5,6 @@ up. The form is *seeded* with a random cookie, by which the same browser can rep
 answer was lost.
 """
 
-from __future__ import annotations
-
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 

@@ -1,7 +1,5 @@
 """The pages that show the cluster's machines, and begin and end their maintenance."""
 
-from __future__ import annotations
-
 from starlette.responses import JSONResponse, Response
 
 from nefia.api.hub import machines as api

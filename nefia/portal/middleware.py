@@ -1,7 +1,5 @@
 """The checks that every request passes, and the headers of every response."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from ipaddress import IPv6Address
 

@@ -1,7 +1,5 @@
 """The form that changes the name servers in the devices' files."""
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from nefia.api.hub.name_servers import NameServers, PortalNameServers, PortalSetNameServers

@@ -6,8 +6,6 @@ verifier are derived from that secret, so the portal of the next leader can fini
 The portal starts without asking the provider, so its outage keeps nothing else from working.
 """
 
-from __future__ import annotations
-
 import math
 import secrets
 from base64 import urlsafe_b64encode

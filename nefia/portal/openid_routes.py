@@ -1,7 +1,5 @@
 """The two pages of a sign-in by OpenID Connect. Importing them needs the extra `openid`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """The list of passkeys, and the two requests of `passkey.js`. The daemon judges both."""
 
-from __future__ import annotations
-
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 

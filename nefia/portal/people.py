@@ -1,7 +1,5 @@
 """The pages on which administrators see people, set what binds them, and end their access."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 from urllib.parse import urlencode

@@ -1,7 +1,5 @@
 """What the portal's process gives up: its share of the machine, and the state directory."""
 
-from __future__ import annotations
-
 import os
 import pwd
 from contextlib import suppress

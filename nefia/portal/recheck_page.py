@@ -4,8 +4,6 @@ If the OpenID provider suddenly refuses many people, it may be broken. So their 
 *held* for a grace period, unless an administrator confirms it here.
 """
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from nefia.api.hub import rechecks as api

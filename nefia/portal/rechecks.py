@@ -5,8 +5,6 @@ portal talks to the provider. In a *round*, each request to the daemon delivers 
 gets the next *question*, one person's token, until nobody is left.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import TypeAlias
 

@@ -4,8 +4,6 @@ With such a one-time link, a device's owner gets a new key and a new WireGuard f
 *outdated* if a setting in it, such as the name server, has changed since it was handed out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from starlette.responses import Response

@@ -6,8 +6,6 @@ root. It drops its privileges before it accepts a connection.
 While it serves, it regularly sends the daemon a *pulse*, which shows that it does not hang.
 """
 
-from __future__ import annotations
-
 import errno
 import gc
 import socket
@@ -18,7 +16,7 @@ from contextlib import suppress
 from functools import partial
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 import structlog
@@ -48,9 +46,7 @@ from nefia.portal.daemon import Daemon, over_socket
 from nefia.portal.process import hold_socket
 from nefia.portal.settings import OpenIdSettings, Settings
 from nefia.tls.https import client_context
-
-if TYPE_CHECKING:
-    from nefia.portal.certificate import CertificateKeeper
+lazy from nefia.portal.certificate import CertificateKeeper
 
 MAX_CONNECTIONS = 128
 MAX_CONNECTIONS_FOR_CLIENT = 32

@@ -4,8 +4,6 @@ They hold the contents of files instead of paths, since the application runs wit
 to open those files.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from urllib.parse import urlsplit
 

@@ -1,7 +1,5 @@
 """What all pages share: templates, cookies, forms and the way to the daemon."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import json

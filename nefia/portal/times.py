@@ -1,7 +1,5 @@
 """Times and days in the visitor's zone, which the browser's script puts into a cookie."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo

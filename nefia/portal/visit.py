@@ -1,7 +1,5 @@
 """A request of somebody who is signed in."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable, Sequence
 from datetime import UTC, datetime, time

@@ -1,7 +1,5 @@
 """Puts states, times and refusals into words for people who do not know nefia."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Looks for the *holder*, which is the member that has the key of this node's CA."""
 
-from __future__ import annotations
-
 import math
 
 from nefia.api.certificates import Report

@@ -14,8 +14,6 @@ Any other certificate always needs the `OPERATOR`. The need is never stored: it 
 files and the date, so it is right after any crash. `certificates` does what is needed.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from enum import Enum, auto
 

@@ -1,7 +1,5 @@
 """Asks the members which certificates and keys they have, from feature level 3 on."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 
 import trio

@@ -8,8 +8,6 @@ written them. Since there is one task, they never write at once.
 Members ask one another through the admin actions in `api.certificates`.
 """
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Callable

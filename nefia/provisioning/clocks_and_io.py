@@ -1,7 +1,5 @@
 """The clocks, threads and ports that `provisioning` uses. The simulator replaces them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from functools import partial

@@ -7,8 +7,6 @@ are saved in the state directory, so that they survive a restart. Neither a toke
 is handed out before it is saved there and recorded in the cluster's history.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import ssl

@@ -4,8 +4,6 @@ Every version of nefia reads this answer, and ignores the fields that it does no
 that a release lacks has a default, and one that is `UNSET` is not sent.
 """
 
-from __future__ import annotations
-
 import grp
 import json
 import os

@@ -1,7 +1,5 @@
 """Gives a joining machine the services' files, as the inviting member has them."""
 
-from __future__ import annotations
-
 import grp
 import os
 import pwd

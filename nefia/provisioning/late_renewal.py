@@ -6,8 +6,6 @@ weakens the check of the dates, so docs/design/expiry.md lists the conditions th
 and each has a mutant.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable
 from contextlib import suppress

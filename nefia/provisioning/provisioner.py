@@ -1,7 +1,5 @@
 """Wires together what a daemon with mTLS adds: renewals, invitations and configuration pushes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import trio

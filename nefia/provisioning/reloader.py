@@ -5,8 +5,6 @@ status report the problem. After a valid change, the connections are replaced on
 only where the peer accepts the new one, so that the leader keeps its lease.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from contextlib import suppress

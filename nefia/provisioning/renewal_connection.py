@@ -5,8 +5,6 @@ ALPN protocol and hands it to `serve`, so Raft never sees a byte of it. The date
 certificates are ignored, but each side still proves a key that the CA has certified.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Annotated

@@ -3,8 +3,6 @@
 `tls.ca_rotation` has the operator's signed plan, and says what each step does to the files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 

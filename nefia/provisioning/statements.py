@@ -6,8 +6,6 @@ whether it replays the log with an empty data directory or a hostile member repe
 statement. If `recover` has cut a statement from the log, a node that has it submits it again.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Callable, Mapping

@@ -6,8 +6,6 @@ which the monotonic clock reveals. And if a majority of the voters agrees on ano
 uses that date.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """The cluster configuration: voters, learners and single-server changes (4.1, 4.2.1)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import cached_property
 

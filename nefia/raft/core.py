@@ -11,8 +11,6 @@ leader resume its term, and `repair` recovers a corrupt log. Only the four `beco
 the role, and each re-arms the timers that it owns.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from random import Random

@@ -5,8 +5,6 @@ here alone. The persistent state has a version that counts its changes. Each mes
 version at which its content last changed, and is sent only when that version is durable.
 """
 
-from __future__ import annotations
-
 from nefia.raft.effects import Write
 from nefia.raft.entries import HardState, SnapshotMeta
 from nefia.raft.log import Log

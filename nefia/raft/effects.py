@@ -4,8 +4,6 @@ The order within one `Effects` does not matter: the core holds back every messag
 write until the driver has reported that write as durable (`Raft.persisted`).
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import TypeAlias
 

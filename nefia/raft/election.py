@@ -13,11 +13,8 @@ still run (`timing`). A voter's *rank* is its place among the preferred leaders
 (`leader_preference`).
 """
 
-from __future__ import annotations
-
 import math
 from random import Random
-from typing import TYPE_CHECKING
 
 from attrs import define, evolve, field
 
@@ -39,14 +36,12 @@ from nefia.raft.timing import (
     RETRY_SECONDS,
     left_ms,
 )
+lazy from nefia.raft.core import Raft
 
 REMOVED_TIMEOUTS = 10
 """A node that was told of its removal campaigns again after this many heartbeat timeouts."""
 BACK_OFF_WRITES, MAX_BACK_OFF_TIMEOUTS = 2, 6
 """The back-off after a write lasts this many times as long, up to this many election timeouts."""
-
-if TYPE_CHECKING:
-    from nefia.raft.core import Raft
 
 
 @define

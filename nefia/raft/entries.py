@@ -1,7 +1,5 @@
 """The persistent values: log entries, the hard state, snapshot metadata and kinds of corruption."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from operator import attrgetter
 from typing import TypeAlias

@@ -4,10 +4,7 @@ Each reply echoes the *round* of the leader's message: the number of its latest 
 leader's lease counts from the newest round that a majority has answered.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from nefia.raft.entries import Entry
 from nefia.raft.messages import (
@@ -17,9 +14,7 @@ from nefia.raft.messages import (
     InstallSnapshot,
     InstallSnapshotReply,
 )
-
-if TYPE_CHECKING:
-    from nefia.raft.core import Raft
+lazy from nefia.raft.core import Raft
 
 
 class Follower:

@@ -11,10 +11,6 @@ that it has every entry that it ever sent. So a lapse lives in memory alone, and
 changed. The new lease comes from new rounds, like any other. See also docs/design/fencing.md.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from nefia.api.remarks.causes import MajorityReturned
 from nefia.raft.messages import (
     AppendReply,
@@ -25,9 +21,7 @@ from nefia.raft.messages import (
     Resigned,
 )
 from nefia.raft.quorum import majority
-
-if TYPE_CHECKING:
-    from nefia.raft.core import Raft
+lazy from nefia.raft.core import Raft
 
 PATIENCE_TIMEOUTS = 10
 """The node stops asking after this many heartbeat timeouts."""

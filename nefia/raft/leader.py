@@ -7,12 +7,9 @@ Each heartbeat begins a numbered *round*, and the lease counts from the newest r
 has answered. A leader's *tenure* is its lease plus the time to stop its services (`raft.timing`).
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from attrs import evolve, frozen
 
@@ -44,9 +41,7 @@ from nefia.raft.progress import MEASURED_ANSWERS, Mode, Progress
 from nefia.raft.quorum import agreed_value, majority
 from nefia.raft.repair import RepairCoordinator
 from nefia.raft.timing import MAX_SYNC_SECONDS, SYNCS_PER_WRITE, Rounds, tenure_covering
-
-if TYPE_CHECKING:
-    from nefia.raft.core import Raft
+lazy from nefia.raft.core import Raft
 
 MAX_APPEND_BYTES = 1024 * 1024
 MAX_APPEND_ENTRIES = 1024

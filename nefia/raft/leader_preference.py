@@ -5,8 +5,6 @@ switchover. It never changes a vote: if one voter alone has the newest entries, 
 eligible or not. `node.placement.rule` decides whether the lead moves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from enum import IntEnum
 from typing import TypeAlias

@@ -4,8 +4,6 @@ Older entries live only in storage, which bounds memory. Terms are kept for the 
 because the protocol needs them at any index and must never wait for the disk.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 

@@ -8,8 +8,6 @@ after a heartbeat: the lease, plus the time to stop them. A node has *amnesia* i
 erased its vote or the end of its log.
 """
 
-from __future__ import annotations
-
 from typing import TypeAlias
 
 from attrs import frozen

@@ -12,18 +12,13 @@ During a batch, entries carry the commit index of its beginning. So all follower
 together, which is cheaper too, and up to twice `BATCH_SECONDS` later than they otherwise would.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection
-from typing import TYPE_CHECKING
 
 from nefia.raft.leader_preference import best_first
 from nefia.raft.progress import Mode
 from nefia.raft.quorum import majority
-
-if TYPE_CHECKING:
-    from nefia.raft.leader import Leader
+lazy from nefia.raft.leader import Leader
 
 BATCH_SECONDS = 0.010
 

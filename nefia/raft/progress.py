@@ -7,8 +7,6 @@ snapshot   The next entry is compacted. Only heartbeats go until a snapshot is i
 A *round* is one numbered heartbeat to all followers. Each reply names the round that it answers.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from enum import Enum

@@ -1,7 +1,5 @@
 """Quorum arithmetic. It counts voters, never messages."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from collections.abc import Set as AbstractSet
 from enum import Enum

@@ -6,15 +6,9 @@ every sign that the node was a member. A node that was offline learns of its rem
 nodes instead. It believes them until a leader contacts it, and asks again from time to time.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from nefia.raft.effects import ConfigurationChanged, Removed
 from nefia.raft.entries import SnapshotMeta
-
-if TYPE_CHECKING:
-    from nefia.raft.core import Raft
+lazy from nefia.raft.core import Raft
 
 
 class RemovalTracker:

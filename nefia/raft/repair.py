@@ -27,12 +27,9 @@ true when sent, and until the repair is complete every election needs the other 
 entry.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Set as AbstractSet
 from random import Random
-from typing import TYPE_CHECKING
 
 from attrs import asdict, define, evolve, frozen
 
@@ -40,11 +37,8 @@ from nefia.raft.effects import RepairFinished, RepairStarted
 from nefia.raft.entries import Corruption, Gap, HardState, RepairState
 from nefia.raft.messages import AppendReply, InstallSnapshotReply, RepairComplete, RepairReply
 from nefia.raft.quorum import majority
-
-if TYPE_CHECKING:
-    from nefia.raft.core import Raft
-    from nefia.raft.leader import Leader
-
+lazy from nefia.raft.core import Raft
+lazy from nefia.raft.leader import Leader
 
 SUSPICION_PAUSE_TIMEOUTS = 5
 """A suspicion lapses after this many heartbeat timeouts without new evidence. That is longer than a

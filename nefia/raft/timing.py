@@ -33,8 +33,6 @@ growing. With `first = first_of_next_epoch(every visible term and token)`:
 A counter that overflows its bits simply begins the next epoch, and the order stays correct.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections import deque

@@ -10,11 +10,9 @@ member that stays within these rules is believed, as in any Raft (see SECURITY.m
 The `why_...` and `_check_...` functions return a clause for an error message, or "" if all is well.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, get_args
+from typing import Any, get_args
 
 from attrs import fields, resolve_types
 
@@ -32,9 +30,7 @@ from nefia.raft.messages import (
     VoteReply,
 )
 from nefia.raft.timing import MAX_EPOCHS_AHEAD, MAX_TENURE_MS, epoch_of, left_ms
-
-if TYPE_CHECKING:
-    from nefia.raft.core import Raft
+lazy from nefia.raft.core import Raft
 
 MAX_NUMBER = 2**63 - 1
 """The largest integer that every field and file can hold."""

@@ -1,7 +1,5 @@
 """Decides when a service warns that the certificate which it serves will expire."""
 
-from __future__ import annotations
-
 import time
 
 WARNING_SECONDS = 14 * 24 * 3600

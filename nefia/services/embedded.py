@@ -6,8 +6,6 @@ service, and the successor can rely on that (docs/reference/python.md). A blocke
 not do even that, so a kernel timer enforces the deadline.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import signal

@@ -1,7 +1,5 @@
 """Creates a node's services from its configuration, with the tasks that watch over them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import attrgetter
 from typing import Protocol, TypeAlias

@@ -1,7 +1,5 @@
 """Reports which mechanisms fence each service, as `detail.fencing` in the status."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import TypeAlias
 

@@ -4,8 +4,6 @@ A unit's lines are masked when they are read from the journal. By then its `env`
 password, while the journal still has the lines with the old one, which may still be valid.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path

@@ -6,8 +6,6 @@ for a graceful stop, and the second for fencing. The guard keeps virtual IPs and
 of that budget, in case the lease returns (`guard.state_machine`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from enum import Enum
 from typing import Protocol, TypeAlias, runtime_checkable

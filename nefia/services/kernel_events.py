@@ -1,7 +1,5 @@
 """Listens to the kernel's announcements on netlink, so that an idle daemon need not poll."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Collection

@@ -4,8 +4,6 @@ Everything else in the daemon asks `kind_of`. Only a kind's own modules, such as
 its services.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, assert_never

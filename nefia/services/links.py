@@ -1,7 +1,5 @@
 """Follows the state of this machine's network interfaces through rtnetlink(7)."""
 
-from __future__ import annotations
-
 import errno
 import socket
 from collections.abc import Callable

@@ -6,8 +6,6 @@ by their terms, since the machines' clocks may differ, and by the clocks only wh
 unknown.
 """
 
-from __future__ import annotations
-
 import heapq
 import re
 import shlex

@@ -9,8 +9,6 @@ A code in `ignore_warnings` accepts such a fact. `virtual_ip.placement` has the 
 machines to see.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable, Iterable, Iterator
 

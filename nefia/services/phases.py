@@ -22,8 +22,6 @@ The services leave one by one, and each stays in its phase until its own `leave`
 crashes while another takes ten minutes to stop is reported and restarted as at any other time.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 from nefia.services.interface import ServiceState

@@ -5,8 +5,6 @@ connection to its port would prove neither: another program may have the port, a
 accepts connections for a process that hangs.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import secrets
@@ -16,7 +14,6 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from hashlib import sha256
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import msgspec
 import trio
@@ -50,9 +47,7 @@ from nefia.guard.ipc import Start
 from nefia.guard.kinds.factory import to_section
 from nefia.services.certificate_expiry import ends_soon
 from nefia.services.guarded.external_service import ExternalService, GuardLink
-
-if TYPE_CHECKING:
-    from nefia.config.parsing.portal_files import Certificate
+lazy from nefia.config.parsing.portal_files import Certificate
 
 STOP_SECONDS = 0.2
 """The portal has nothing to save, and a switchover waits for it."""

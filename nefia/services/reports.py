@@ -6,8 +6,6 @@ failure, `auto` after several, and `retry` never. `_on_failure_of` has its defau
 service that is on trial after a push moves nothing.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

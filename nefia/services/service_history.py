@@ -9,8 +9,6 @@ service has run for long enough to believe it. Meanwhile only the first few fail
 Status and the log still have each of them.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Callable

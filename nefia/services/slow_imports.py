@@ -1,7 +1,5 @@
 """Imports ahead of time what the services import late, because few nodes need it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from importlib import import_module
 

@@ -19,8 +19,6 @@ Only a service's first start in a tenure has a turn, and its first after a reloa
 service is stopped because one that it needs has failed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from nefia.config.schema.service_base import ServiceBase

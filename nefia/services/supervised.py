@@ -1,7 +1,5 @@
 """What the supervisor knows about one service."""
 
-from __future__ import annotations
-
 from functools import cached_property
 
 import trio

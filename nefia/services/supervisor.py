@@ -28,8 +28,6 @@ looked after until their turn to leave, and the new services start after that. A
 have changed is replaced in the same way, unless it has `reload: true`, and reloads in its turn.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Container, Sequence
 from functools import partial
 

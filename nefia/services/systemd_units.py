@@ -10,8 +10,6 @@ and which units run, and corrects what is wrong. The exception is a deleted drop
 trace: if the daemon dies before its `daemon-reload`, that gate stays in force until the next one.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

@@ -29,8 +29,6 @@ Begin reading at `TenureManager.lead`, and then `_tenure`. The phases and their 
 docs/design/fencing.md explains why this is safe.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable, Sequence

@@ -10,8 +10,6 @@ With the default timeouts, and a lease that is not renewed:
 The guard has deadlines of its own for the services that it runs (`guard.state_machine`).
 """
 
-from __future__ import annotations
-
 import math
 
 import trio

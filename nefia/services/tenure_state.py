@@ -19,8 +19,6 @@ holds for the rest of its term, in which nothing starts again. Before it comes t
 workers' jobs, which can still be called off. `node.job_wait` has the states of that wait.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 import trio

@@ -4,8 +4,6 @@ The services of earlier leaders must be gone, the guard must be ready, and the n
 drained. A leader that is about to hand over waits too. `services.tenure` calls these waits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 

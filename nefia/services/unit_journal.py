@@ -1,7 +1,5 @@
 """Reads what a systemd unit has printed, from this machine's journal."""
 
-from __future__ import annotations
-
 import math
 import re
 from typing import NamedTuple

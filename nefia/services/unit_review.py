@@ -1,7 +1,5 @@
 """Finds the units that nefia can run, but not with the effect that the operator wants."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from pathlib import Path

@@ -8,8 +8,6 @@ also applies to stops that are not nefia's.
 The functions take the units' properties as `systemctl show` prints them.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import re

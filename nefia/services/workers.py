@@ -4,8 +4,6 @@ Before a planned stop, the workers may finish their jobs. That can take minutes,
 early if this node stops serving its clients meanwhile. This module detects such an *outage*.
 """
 
-from __future__ import annotations
-
 from nefia.config.schema.service_base import ServiceBase
 from nefia.node.job_wait import Workers
 from nefia.node.node import Node

@@ -9,8 +9,6 @@ and ordering. Errors are handled in the same way on every node:
 * A command or a snapshot for another machine raises `OtherMachine`, which stops the node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from hashlib import blake2b
 from typing import Protocol

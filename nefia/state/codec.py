@@ -13,8 +13,6 @@ Decoding invalid bytes always raises `Malformed`. A `MemoryError` says nothing a
 it propagates unchanged.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from operator import attrgetter

@@ -5,8 +5,6 @@ restore while every node applies it. Like all effects of applying, the rules and
 therefore change only with a new feature level.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 

@@ -16,8 +16,6 @@ limit, the outcome of a push keeps no payloads, because a retry supplies the sam
 level 12 on it keeps only numbers (`PushedOutcome`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from hashlib import blake2b
 

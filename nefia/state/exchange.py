@@ -5,8 +5,6 @@ exchange is lost, and the worker repeats it. Each report finds that its task has
 that token, and changes nothing. The claim finds its request id in the worker's slot (`slots`).
 """
 
-from __future__ import annotations
-
 from nefia.state.commands import AckTask, Exchange, FailTask, Report
 from nefia.state.memory_limit import Budget
 from nefia.state.queue.tasks import Queue

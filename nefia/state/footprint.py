@@ -7,8 +7,6 @@ Every node must count in the same way, so these figures are part of feature leve
 with a later level. `tests/state/test_footprint.py` compares them with what Python allocates.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nefia.api.hub.plain_settings import plain_settings

@@ -12,8 +12,6 @@ only the epoch shows that the running services know a state that is gone (`raft.
 epoch whenever acknowledged changes are given up, so no version is ever issued twice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import takewhile
 from typing import Protocol

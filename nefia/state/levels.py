@@ -5,8 +5,6 @@ part of another. So bytes, digests and fingerprints stay those of the older rele
 is set, and only a value that sets it needs the newer feature level.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from typing import Any, NamedTuple, get_args

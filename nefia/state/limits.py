@@ -6,8 +6,6 @@ that was accepted once must be valid in every later snapshot. The bounds of the 
 enforced while commands are applied, so all nodes of a cluster must have the same ones.
 """
 
-from __future__ import annotations
-
 from nefia.api.values import MAX_ATTEMPTS as MAX_ATTEMPTS
 from nefia.api.values import MAX_CLAIM_TASKS as MAX_CLAIM_TASKS
 from nefia.api.values import MAX_DELIVERY_BYTES as MAX_DELIVERY_BYTES

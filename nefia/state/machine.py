@@ -12,8 +12,6 @@ ready.
 nodes have the same applied index and different digests, one of them is wrong.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence

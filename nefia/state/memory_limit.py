@@ -36,8 +36,6 @@ size.
 Admission is part of applying. It depends only on the state and the command, never on the node.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 

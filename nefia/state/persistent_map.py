@@ -5,8 +5,6 @@ one dict that differs, and shares all other dicts with the map that it was made 
 100,000 records, a change thus copies a dict of 400.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, ItemsView, Iterable, Iterator, Mapping, ValuesView
 from itertools import chain
 from typing import Any, Self, overload

@@ -7,8 +7,6 @@ gets it like any other entries. The incomplete state is in no snapshot or digest
 taken while it exists, so the log always has it.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode, b64encode
 from collections import defaultdict
 from collections.abc import Iterable, Iterator

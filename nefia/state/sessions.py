@@ -1,7 +1,5 @@
 """SSH sessions. A session lasts until it is closed, its TTL ends or its idle timeout runs out."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import takewhile
 

@@ -10,8 +10,6 @@ A slot's last answer is found by its request id, as any other is (`deduplication
 has the writer's side. A worker numbers its claims in the same way, and a producer its pushes.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterable
 from typing import TypeAlias

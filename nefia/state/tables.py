@@ -9,8 +9,6 @@ crafts records to match it.
 keys are numbers. `SortedTable` is ordered by text, and its changes cost the same at any size.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from hashlib import blake2b
 from itertools import chain

@@ -7,8 +7,6 @@ The members of a cluster may run different versions of Python. So no check and n
 on the interpreter, such as on its Unicode tables or on the words of its exceptions.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Describes each change of a session or task for the clients of `watch`."""
 
-from __future__ import annotations
-
 from attrs import frozen
 from msgspec.structs import replace
 

@@ -6,8 +6,6 @@ waits for its sync, and a missing or corrupt one at most costs a warning. It is 
 place, which a full disk allows.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import threading

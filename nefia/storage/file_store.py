@@ -1,7 +1,5 @@
 """The `LogStore` of a real node. It runs the blocking calls of `wal.log_files` in threads."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import time

@@ -1,7 +1,5 @@
 """File operations for the stores. Each is a function, so that tests can crash between any two."""
 
-from __future__ import annotations
-
 import errno
 import mmap
 import os

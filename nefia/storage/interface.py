@@ -8,8 +8,6 @@ from the set-aside log if the read error has passed.
 A *loss* is what the operator is warned of: committed entries are gone from a log that had them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, Protocol, TypeAlias
 

@@ -4,8 +4,6 @@
 queue operation and one wake-up of the loop.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from contextlib import suppress

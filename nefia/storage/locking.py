@@ -1,7 +1,5 @@
 """The lock that admits only one process to a data directory."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 from contextlib import suppress

@@ -4,8 +4,6 @@ The file is plain text for the operator, who ends the warnings by deleting it. I
 is a warning, so it has no format that could be corrupt or too new.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """Loads a node's state at the start: the newest valid snapshot and the log after it."""
 
-from __future__ import annotations
-
 import math
 from functools import partial
 from random import Random

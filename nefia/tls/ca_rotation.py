@@ -11,8 +11,6 @@ one step apart, so they always accept each other. A node's next step follows fro
 so it continues after a crash at any point.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime
 from enum import Enum

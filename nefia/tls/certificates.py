@@ -6,8 +6,6 @@ A *provisional* certificate replaces an expired certificate for up to an hour, u
 confirmed that its node is still a member.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 from datetime import datetime, timedelta

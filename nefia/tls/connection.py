@@ -5,8 +5,6 @@ not do: it rejects a certificate whose only extended key usage is anyExtendedKey
 with none, and has no callback to change that. With pyOpenSSL, `verify_certificate` decides.
 """
 
-from __future__ import annotations
-
 import ssl
 import weakref
 from collections.abc import Callable

@@ -5,8 +5,6 @@ chain. No list of rules would stay equal to OpenSSL's, so `try_handshake` decide
 and the verification of a real connection. Only the dates do not count.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Sequence
 from contextlib import suppress

@@ -6,8 +6,6 @@ exception. An expired certificate or a wrong clock can be fixed while the daemon
 a warning.
 """
 
-from __future__ import annotations
-
 import stat
 from datetime import datetime, timedelta
 from functools import partial

@@ -1,7 +1,5 @@
 """How every client of HTTPS and secure WebSockets verifies its server."""
 
-from __future__ import annotations
-
 import os
 import ssl
 

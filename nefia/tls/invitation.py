@@ -17,8 +17,6 @@ appends the passphrase to the token. So neither the daemon nor a user of its soc
 The module uses no sockets, files or clocks.
 """
 
-from __future__ import annotations
-
 import hmac
 import json
 import secrets

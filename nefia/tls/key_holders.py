@@ -1,7 +1,5 @@
 """Which members have the CA key, and so whether a removal loses it."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from attrs import frozen

@@ -1,7 +1,5 @@
 """Reads and writes certificate and key files. The module does not import OpenSSL."""
 
-from __future__ import annotations
-
 import os
 import re
 import stat

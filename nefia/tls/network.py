@@ -5,8 +5,6 @@ resumption. This module checks only that the CA signed the peer's certificate. T
 `net` checks which node it is, using `streams.certificate_of`.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Awaitable, Callable, Sequence
 from weakref import WeakKeyDictionary

@@ -4,8 +4,6 @@ OpenSSL reads its configuration once, when `cryptography` is first imported, and
 other way to turn off session tickets. tests/test_layers.py forbids these imports elsewhere.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -6,8 +6,6 @@ has pinned. Both files are beside nefia.yaml: `keystore.OPERATOR_KEY` on the nod
 and `keystore.OPERATOR_PIN`, the public key, on all nodes.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import stat

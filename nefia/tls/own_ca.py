@@ -6,8 +6,6 @@ caused the renewal. Once the clock is corrected, the new certificate lies in the
 node falls back to an earlier one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta

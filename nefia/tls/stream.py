@@ -5,8 +5,6 @@ of a write. So a message that the socket takes at once, and one that arrives in 
 directly through the `TlsObject`. The handshake, long writes, errors and closing are left to trio.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Awaitable, Callable
 from typing import cast

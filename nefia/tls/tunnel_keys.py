@@ -6,8 +6,6 @@ The result is bound to a name, which for a preshared key is its peer's public ke
 deterministic, so that a retried request equals the first.
 """
 
-from __future__ import annotations
-
 import secrets
 from base64 import b64decode, b64encode
 from collections.abc import Iterable

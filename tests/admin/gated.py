@@ -1,7 +1,5 @@
 """Requests that pass through the gate for workers."""
 
-from __future__ import annotations
-
 import json
 
 from nefia.admin.parser import parse_request

@@ -1,7 +1,5 @@
 """A fake node with ideal replication, and an in-process client of its admin API."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncGenerator, Collection
 from contextlib import AbstractContextManager

@@ -1,7 +1,5 @@
 """A fake daemon whose queue is the real state machine, so that a real worker can drain it."""
 
-from __future__ import annotations
-
 import threading
 import time
 from pathlib import Path

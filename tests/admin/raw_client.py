@@ -1,7 +1,5 @@
 """An admin server on a real socket, and a client that sends it raw lines."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

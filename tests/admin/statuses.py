@@ -1,8 +1,6 @@
 """Sample statuses, for tests of the code that presents them. They are built from the declared
 types, so they cannot have a field that a daemon would not send."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec import json

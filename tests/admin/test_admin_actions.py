@@ -1,7 +1,5 @@
 """Every admin action on a single node, with the real state machine but without a log."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Any
 

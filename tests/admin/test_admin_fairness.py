@@ -1,7 +1,5 @@
 """Work that one client can make long, or many at once, is spread over rounds of the event loop."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

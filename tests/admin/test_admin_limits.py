@@ -1,7 +1,5 @@
 """Exceeding each limit of docs/reference/admin-api.md gives its error, which names the limit."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

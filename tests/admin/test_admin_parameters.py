@@ -1,7 +1,5 @@
 """The fast one-step decoder of requests gives exactly the same results as the general one."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The admin protocol as values, without a socket."""
 
-from __future__ import annotations
-
 import json
 from types import SimpleNamespace
 from typing import Any

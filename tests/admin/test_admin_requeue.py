@@ -1,7 +1,5 @@
 """A claimed task is requeued if its client leaves before it has read the answer."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """The daemon's end of the admin socket, over memory streams and real Unix sockets."""
 
-from __future__ import annotations
-
 import grp
 import json
 import os

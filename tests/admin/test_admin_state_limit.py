@@ -1,7 +1,5 @@
 """A small state limit also bounds the daemon's buffers for all clients together."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 import trio.testing

@@ -1,7 +1,5 @@
 """Streams on the admin socket follow the client's pace, and end when it leaves."""
 
-from __future__ import annotations
-
 import math
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The sentences of `nefia.admin.why`, for each state that a node can be in."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Every action is either served on the workers' socket, or refused there."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.admin.protocol import AdminRequest

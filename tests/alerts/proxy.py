@@ -1,7 +1,5 @@
 """tinyproxy on a company's server, at the address that the manual's examples have."""
 
-from __future__ import annotations
-
 from tests.lab.company import SERVER, Company
 from tests.waiting import until
 

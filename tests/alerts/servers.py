@@ -1,7 +1,5 @@
 """The servers that get the tests' alerts: a real mail server, and mocks of two HTTP APIs."""
 
-from __future__ import annotations
-
 import json
 import ssl
 import threading

@@ -1,7 +1,5 @@
 """The real alerts on simulated nodes. Only the file and the sender's process are replaced."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import trio

@@ -1,7 +1,5 @@
 """Each alert is true, each outage is told, and there are few messages. See `histories`."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The mistakes that a mail URL shows by itself."""
 
-from __future__ import annotations
-
 import smtplib
 
 import pytest

@@ -1,7 +1,5 @@
 """The offer at the end of `nefia setup`, which must not fail a finished set-up."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 

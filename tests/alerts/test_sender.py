@@ -1,7 +1,5 @@
 """The real sender, with Apprise, against servers on loopback."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import socket

@@ -1,7 +1,5 @@
 """What a message says, and what it must not."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

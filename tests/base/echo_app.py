@@ -1,7 +1,5 @@
 """An application for tests of the HTTP server."""
 
-from __future__ import annotations
-
 from starlette.responses import PlainTextResponse
 
 

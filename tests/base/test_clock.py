@@ -1,7 +1,5 @@
 """Periodic tasks wake together."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

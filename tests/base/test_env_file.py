@@ -1,7 +1,5 @@
 """An environment file is read as people save it, and no error quotes it."""
 
-from __future__ import annotations
-
 import os
 import shlex
 

@@ -1,7 +1,5 @@
 """An allowance yields the event loop to other tasks for as long as its own turns take."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from trio.testing import MockClock

@@ -1,7 +1,5 @@
 """The values of `env` are masked in output, wherever that was cut."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.base.mask import MIN_SECRET_CHARACTERS, Mask

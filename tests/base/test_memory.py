@@ -1,7 +1,5 @@
 """A process's memory limit, read from fake /proc and cgroup files and from a real rlimit."""
 
-from __future__ import annotations
-
 import resource
 import subprocess
 import sys

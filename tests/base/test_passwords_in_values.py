@@ -1,7 +1,5 @@
 """A password within a variable is masked by itself, in a service's output and a task's result."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.base.mask import Mask

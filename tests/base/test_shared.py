@@ -1,7 +1,5 @@
 """Exception groups, log throttling, secret files, and notifying the service manager."""
 
-from __future__ import annotations
-
 import os
 import socket
 from pathlib import Path

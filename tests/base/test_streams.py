@@ -1,7 +1,5 @@
 """The fast path for reading a socket gives the same bytes, EOF and errors as Trio's."""
 
-from __future__ import annotations
-
 import socket
 import struct
 

@@ -1,7 +1,5 @@
 """Parsing and formatting of durations and sizes, including errors and round trips."""
 
-from __future__ import annotations
-
 import json
 import re
 

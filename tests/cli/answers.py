@@ -1,7 +1,5 @@
 """A healthy cluster's answers, for a fake daemon."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.admin import statuses

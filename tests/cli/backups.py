@@ -1,7 +1,5 @@
 """A machine with a fake daemon, whose files and state can be backed up."""
 
-from __future__ import annotations
-
 import hashlib
 import shutil
 import tempfile

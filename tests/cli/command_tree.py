@@ -1,7 +1,5 @@
 """Walks the tree of commands."""
 
-from __future__ import annotations
-
 import click
 
 from nefia.cli.framework import commands_of

@@ -4,8 +4,6 @@ It validates requests as the real daemon does. A canned answer needs only the fi
 is about: the other required fields of the action's result are added.
 """
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Callable

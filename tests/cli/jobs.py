@@ -1,7 +1,5 @@
 """Tasks and commands for tests of `nefia queue work`."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """`nefia cert`: the files that it writes, their modes, and its refusals."""
 
-from __future__ import annotations
-
 import json
 import re
 import stat

@@ -1,7 +1,5 @@
 """The command line against a fake daemon: exact output, errors and exit codes."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

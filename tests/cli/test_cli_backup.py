@@ -1,7 +1,5 @@
 """`nefia backup` and `nefia restore`, on real files. A fake daemon supplies the snapshot."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

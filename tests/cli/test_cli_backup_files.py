@@ -1,7 +1,5 @@
 """A service's `files:` in a backup, and what a restore says about the keys that it brings back."""
 
-from __future__ import annotations
-
 import json
 import os
 import pwd

@@ -1,7 +1,5 @@
 """Passphrases and keys as people save them, the memory of a backup, and files that are none."""
 
-from __future__ import annotations
-
 import codecs
 import os
 import shutil

@@ -1,7 +1,5 @@
 """`nefia bench` against a real single-node daemon, and its errors against a fake one."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

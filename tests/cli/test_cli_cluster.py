@@ -1,7 +1,5 @@
 """`nefia cluster history|recover`, and the detailed output of membership commands."""
 
-from __future__ import annotations
-
 import json
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`nefia event send`, with and without a reachable Reactor."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`nefia kv` and `nefia.Client().kv` against a fake daemon."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

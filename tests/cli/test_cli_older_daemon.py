@@ -1,7 +1,5 @@
 """A command that an older daemon does not know says so."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

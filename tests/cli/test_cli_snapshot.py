@@ -1,7 +1,5 @@
 """`nefia snapshot` and `nefia cluster snapshot` against a fake daemon and real files."""
 
-from __future__ import annotations
-
 import json
 import time
 from base64 import b64encode

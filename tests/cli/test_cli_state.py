@@ -1,7 +1,5 @@
 """`nefia session` and `nefia queue` against a fake daemon."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

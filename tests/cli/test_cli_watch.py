@@ -1,7 +1,5 @@
 """`nefia watch`, `nefia cluster why|watch` and `status --check`, against canned answers."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

@@ -1,7 +1,5 @@
 """Shell completion offers the names that the daemon knows, and nothing without a daemon."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

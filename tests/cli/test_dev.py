@@ -1,7 +1,5 @@
 """`nefia dev` with real processes: its screen and supervision, and that nothing is left behind."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -1,7 +1,5 @@
 """How `nefia dev -- COMMAND` hands over the command, and shows its output."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

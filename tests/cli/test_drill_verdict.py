@@ -1,7 +1,5 @@
 """A drill's verdict: its measurements, and that it notices each broken promise."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """What every command prints: JSON on request, YAML that reads back, and no foreign controls."""
 
-from __future__ import annotations
-
 import ast
 import io
 import json

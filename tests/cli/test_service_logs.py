@@ -1,7 +1,5 @@
 """What `nefia service logs` prints."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

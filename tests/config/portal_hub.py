@@ -1,7 +1,5 @@
 """The configuration of a hub, to which a test adds a portal."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.config import load

@@ -1,7 +1,5 @@
 """Two nodes' directories, for tests of the files that a push carries."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

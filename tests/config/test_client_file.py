@@ -1,7 +1,5 @@
 """A client's file works whatever the settings are, and its maker is told what it will not do."""
 
-from __future__ import annotations
-
 import re
 from ipaddress import ip_address, ip_network
 

@@ -1,7 +1,5 @@
 """The checks and the push know a command's `directory`, `env_file` and own PATH."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """`kind: compose` in nefia.yaml and in a push. tests/trials/compose has real Docker."""
 
-from __future__ import annotations
-
 import os
 import socketserver
 import threading

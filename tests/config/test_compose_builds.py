@@ -1,7 +1,5 @@
 """A push that changes an image's sources is refused until the image has been built again."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

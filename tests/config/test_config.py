@@ -1,7 +1,5 @@
 """nefia.yaml: the meaning of valid files, and all errors of invalid ones."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The keys of virtual IPs and health checks."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.config.diff import differing

@@ -1,7 +1,5 @@
 """Tunnels and addresses in nefia.yaml: every mistake that would only show at the first failover."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from ipaddress import ip_interface
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The keys that limit what others can reach or read: `http.hosts`, an `exec`'s `user`, `env`."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Where nefia.yaml and the state directory are looked for, and in which order."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """When nefia rewrites nefia.yaml, none of the user's content is lost."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from nefia.config.parsing.writer import shared_part, with_cluster

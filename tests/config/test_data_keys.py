@@ -1,7 +1,5 @@
 """The keys `data`, `shared_data` and `accept_local_data`."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.config.diff import differing

@@ -1,7 +1,5 @@
 """Reading, validating and installing a service's `files:`."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

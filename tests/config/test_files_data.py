@@ -1,7 +1,5 @@
 """Data among a service's `files:` is found, and no installation touches it."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sqlite3

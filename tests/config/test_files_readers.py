@@ -1,7 +1,5 @@
 """A copy of `files:` is never readable by more users than its source. The kernel is the judge."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import shutil

@@ -1,7 +1,5 @@
 """The periodic look at `files:` opens no file of an unchanged tree, and misses no change."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import PurePath

@@ -1,7 +1,5 @@
 """The writer of pushed `files:` acts only on what the operator has signed."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

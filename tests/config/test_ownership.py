@@ -1,7 +1,5 @@
 """Finding the users besides root that could change what root runs, and the messages about them."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What the diff of a push notices, and what a member of the last release makes of a bundle."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

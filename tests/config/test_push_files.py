@@ -1,7 +1,5 @@
 """The files that a push carries, where it may write them, and how it shows them."""
 
-from __future__ import annotations
-
 import grp
 import json
 import os

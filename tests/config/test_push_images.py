@@ -1,7 +1,5 @@
 """A push notices that a tag names another image than before, or than on another server."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """Files as people save them give the result of the clean file, or a message with the cause."""
 
-from __future__ import annotations
-
 import codecs
 import io
 import re

@@ -1,7 +1,5 @@
 """Another node's services are merged into nefia.yaml, and nothing of this node's is lost."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """A slip in nefia.yaml is reported once, at or after its line, and without a value."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from random import Random
 

@@ -1,7 +1,5 @@
 """What people write around tokens never becomes one, and no real token is taken for it."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from base64 import b64encode

@@ -1,7 +1,5 @@
 """Tunnels' files that wg-quick accepts, and that would silently do something else than intended."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`source` takes one address, or one of each IP version."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.guard.kinds.factory import from_section, to_section

@@ -1,7 +1,5 @@
 """Which files that a push does not copy must be equal on the servers."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

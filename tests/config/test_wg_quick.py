@@ -1,7 +1,5 @@
 """Tunnel files as people and set-up tools write them."""
 
-from __future__ import annotations
-
 import codecs
 import re
 import tracemalloc

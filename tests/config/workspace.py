@@ -1,7 +1,5 @@
 """A directory with a configuration and its files, for tests of the checks."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

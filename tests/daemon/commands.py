@@ -1,7 +1,5 @@
 """Runs commands beside a daemon in the test's own process."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 from pathlib import Path

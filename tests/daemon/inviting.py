@@ -1,7 +1,5 @@
 """A member that issues invitations, and the newcomers that use them."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Container
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`nefia config push`, `invite` and `join` against real daemons with TLS, on simulated time."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """A node in a program: `nefia.open_node`, on real disks and sockets (docs/guides/embedding.md)."""
 
-from __future__ import annotations
-
 import ast
 import contextvars
 import json

@@ -3,8 +3,6 @@
 The member is a stub that knows its configuration. The new machine runs the command line's own code.
 """
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime
 from functools import partial

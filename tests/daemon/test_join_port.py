@@ -1,7 +1,5 @@
 """The join port and its client on real sockets, with a man in the middle and with garbage."""
 
-from __future__ import annotations
-
 import json
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """The key-value store of whole daemons, on simulated time."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The format and escaping of log lines."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

@@ -1,7 +1,5 @@
 """`nefia config push` names the people whom other `openid` settings leave behind."""
 
-from __future__ import annotations
-
 import json
 import os
 from datetime import timedelta

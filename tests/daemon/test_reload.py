@@ -1,7 +1,5 @@
 """Which changes of nefia.yaml a SIGHUP applies."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from nefia.config import load

@@ -1,7 +1,5 @@
 """The daemon's garbage collection."""
 
-from __future__ import annotations
-
 import gc
 import linecache
 import weakref

@@ -1,7 +1,5 @@
 """The socket of a service with grants, and the variables by which its clients find their daemon."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import stat

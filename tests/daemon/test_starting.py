@@ -1,7 +1,5 @@
 """The checks and imports of `nefia daemon` before it starts the node."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

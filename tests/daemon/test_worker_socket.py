@@ -1,7 +1,5 @@
 """The workers' socket of whole daemons, on simulated time."""
 
-from __future__ import annotations
-
 import grp
 import json
 import os

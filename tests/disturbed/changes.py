@@ -1,7 +1,5 @@
 """A trickle of changes that goes on while earlier ones hang."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 

@@ -7,8 +7,6 @@ another fault, in which even submitting a write blocks.
 Both are mounted only on the node's host, and disappear with it.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The disturbances of a site. Each measures what it really did."""
 
-from __future__ import annotations
-
 import statistics
 import time
 from abc import ABC, abstractmethod

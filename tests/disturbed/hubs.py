@@ -5,8 +5,6 @@ a new hub cannot read its probes, and it starts no handshake of its own for 15 s
 its probes for the virtual IP to the broadcast MAC, so every node that has the address answers.
 """
 
-from __future__ import annotations
-
 import time
 from abc import abstractmethod
 from collections.abc import Sequence

@@ -7,8 +7,6 @@ Not every kernel has netem. So the switch diverts the frames that are to be late
 passes them on when they are due.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import threading

@@ -5,8 +5,6 @@ therefore sends fewer probes, but loses none. A probe counts as lost only when a
 answered.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 import threading

@@ -1,7 +1,5 @@
 """Real daemons, one of which is near or beyond the longest round trip that keeps up a lease."""
 
-from __future__ import annotations
-
 import re
 import time
 from contextlib import contextmanager

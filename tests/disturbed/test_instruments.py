@@ -1,7 +1,5 @@
 """The disturbances disturb, and the probes see it. Otherwise a trial would pass for no reason."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -3,8 +3,6 @@
 Each trial undoes its faults, which the cluster still remembers.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import signal

@@ -10,8 +10,6 @@ its behaviour:
 * LOCK.untimed: no kill timer ends its process.
 """
 
-from __future__ import annotations
-
 import fcntl
 import math
 import os

@@ -1,7 +1,5 @@
 """The mechanisms that keep two services from running at once, each removed in a patched copy."""
 
-from __future__ import annotations
-
 from contextlib import chdir
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Each way in which a leader loses its service, and what the service itself records of that."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

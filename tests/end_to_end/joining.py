@@ -1,7 +1,5 @@
 """A node that gets its configuration by an invitation."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.lab.daemon import Daemon

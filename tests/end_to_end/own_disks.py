@@ -3,8 +3,6 @@
 Each node's commands run in a mount namespace, in which its directory is at one common place.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 import subprocess

@@ -5,8 +5,6 @@ lease that outlasts the pause instead, but tells the others of an ordinary one. 
 connections out either.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

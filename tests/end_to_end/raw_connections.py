@@ -1,7 +1,5 @@
 """Connections to a daemon's ports, on which a test sends any bytes."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Makes a site the README's hub: mTLS by invitation, a virtual IP, a tunnel and a device."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from contextlib import suppress

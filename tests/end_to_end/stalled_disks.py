@@ -1,7 +1,5 @@
 """What a cluster must still do while all its disks stall."""
 
-from __future__ import annotations
-
 import signal
 import time
 

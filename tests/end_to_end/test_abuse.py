@@ -2,8 +2,6 @@
 user.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import tempfile

@@ -1,7 +1,5 @@
 """Access rules on three real daemons, with real WireGuard."""
 
-from __future__ import annotations
-
 import json
 import socket
 import threading

@@ -1,7 +1,5 @@
 """`nefia alerts` with real daemons, a real mail server and the mock of a chat."""
 
-from __future__ import annotations
-
 import json
 import os
 import stat

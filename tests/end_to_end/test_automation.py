@@ -1,7 +1,5 @@
 """Drives real daemons as a playbook does: with `-o json`, and with `--if-needed` twice at once."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import sys

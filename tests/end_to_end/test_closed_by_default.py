@@ -1,7 +1,5 @@
 """A hub that nobody has given rules, whose operator reads no warning. Real packets tell."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Pushes, rollbacks, joins, a CA rotation and a restore, one after another on real daemons."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

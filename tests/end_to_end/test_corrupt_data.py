@@ -1,7 +1,5 @@
 """Real daemons on corrupt or foreign data directories: each error message, and the remedy."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

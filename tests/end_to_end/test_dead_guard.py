@@ -1,7 +1,5 @@
 """A leader whose guard dies resigns, and must not keep the address that the guard added."""
 
-from __future__ import annotations
-
 import os
 import signal
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Real daemons on a full or hanging disk report clear errors and lose nothing."""
 
-from __future__ import annotations
-
 import re
 import time
 from contextlib import suppress

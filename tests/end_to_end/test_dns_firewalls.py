@@ -1,7 +1,5 @@
 """What nefia reads in a firewall agrees with what the kernel does to a real query."""
 
-from __future__ import annotations
-
 import random
 import shlex
 import socket

@@ -1,7 +1,5 @@
 """Status says when devices get no answers from the hub's DNS, and only then."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

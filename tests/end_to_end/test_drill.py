@@ -1,7 +1,5 @@
 """`nefia drill` on real daemons: its measurements, its verdict and its cleanup."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

@@ -1,7 +1,5 @@
 """Two clusters bootstrapped apart, each with its own CA, and an impostor at a peer's address."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import socketserver

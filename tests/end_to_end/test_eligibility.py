@@ -4,8 +4,6 @@ The slow cases, priorities and flapping interfaces, also run on simulated time i
 `tests/node/test_node_placement.py`.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Programs that embed a node, as real processes (docs/guides/embedding.md)."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from base64 import b64decode, b64encode

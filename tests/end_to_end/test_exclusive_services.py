@@ -3,8 +3,6 @@
 `nox -s release -- failovers` does the same many times.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Sequence

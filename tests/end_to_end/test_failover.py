@@ -1,7 +1,5 @@
 """Nodes die, freeze, are partitioned and return, and no acknowledged change is lost."""
 
-from __future__ import annotations
-
 import tempfile
 import threading
 from collections import Counter

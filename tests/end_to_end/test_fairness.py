@@ -1,7 +1,5 @@
 """A client that asks for much or reads slowly does not starve the others."""
 
-from __future__ import annotations
-
 import json
 import socket
 import tempfile

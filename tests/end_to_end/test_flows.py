@@ -3,8 +3,6 @@
 This site has no client, since the test delays a start on purpose by freezing conntrackd.
 """
 
-from __future__ import annotations
-
 import re
 import signal
 import socket

@@ -3,8 +3,6 @@
 tests/trials/test_firewalls.py runs the firewalls themselves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """A tutorial's wg0.conf on two machines, of which one calls its link ens18."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.tls.tunnel_keys import new_private_key

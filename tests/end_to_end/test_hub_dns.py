@@ -1,7 +1,5 @@
 """The hub answers DNS with a real dnsmasq, as a laptop sees it through a real tunnel."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import re

@@ -1,7 +1,5 @@
 """A table of certificates, what each tries on real daemons, and the result."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

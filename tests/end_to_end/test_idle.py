@@ -1,7 +1,5 @@
 """The cost of an idle cluster, and of a query to it."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`ignore_warnings` on a real daemon."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.base.errors import EXIT_DEGRADED

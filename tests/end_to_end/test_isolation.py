@@ -1,7 +1,5 @@
 """A hub's machine with a second link: guests must not reach the office or a device by it."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Invitations turn one nefia.yaml and two empty directories into a cluster with TLS."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """`nefia cluster join` on a machine with existing or planted files, and through relays."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

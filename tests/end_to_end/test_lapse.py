@@ -1,7 +1,5 @@
 """A hub's lease lapses and returns: its clients keep their sessions, and its commands restart."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab import faults

@@ -1,7 +1,5 @@
 """A cluster under the most load that it accepts, and with a follower that accepts nothing."""
 
-from __future__ import annotations
-
 import json
 import socket
 from collections import Counter

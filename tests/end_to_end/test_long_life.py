@@ -1,7 +1,5 @@
 """A follower that falls behind again and again keeps only its newest state in memory."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from itertools import count
 

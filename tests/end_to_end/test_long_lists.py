@@ -1,7 +1,5 @@
 """A long list of assignments on three real daemons, whose leader dies in the middle of it."""
 
-from __future__ import annotations
-
 import json
 import os
 from base64 import b64encode

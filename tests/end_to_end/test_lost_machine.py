@@ -1,7 +1,5 @@
 """A server is lost, and the operator follows docs/operate/lost-machine.md."""
 
-from __future__ import annotations
-
 import re
 import socket
 

@@ -1,7 +1,5 @@
 """Members with host names, on a host with its own /etc/hosts whose name server is down."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import sys

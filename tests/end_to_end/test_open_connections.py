@@ -4,8 +4,6 @@ The sites have no client, since its pings would add to the conntrack entries tha
 tests/trials/test_connections.py has one. `benchmarks.connections` measures the pauses.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import signal

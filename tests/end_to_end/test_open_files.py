@@ -1,7 +1,5 @@
 """A real daemon with few open files, of which clients from outside try to take all."""
 
-from __future__ import annotations
-
 import os
 import resource
 import socket

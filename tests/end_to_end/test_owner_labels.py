@@ -1,7 +1,5 @@
 """A former user's old file against each change of name, on real daemons with real WireGuard."""
 
-from __future__ import annotations
-
 import json
 import shlex
 

@@ -1,7 +1,5 @@
 """A daemon that runs as root checks the owner and mode of the files that it trusts."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The manual's recipe for a database's primary, with Debian's Patroni, PostgreSQL and etcd."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """A leader wakes from a pause that its clocks do not show, and its clients are taken back."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.guard.kinds.virtual_ip.service import ANNOUNCED_AFTER_SECONDS

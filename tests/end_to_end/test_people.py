@@ -1,7 +1,5 @@
 """`nefia person` on three real daemons, with real WireGuard."""
 
-from __future__ import annotations
-
 import json
 import select
 

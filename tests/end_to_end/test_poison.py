@@ -1,7 +1,5 @@
 """No command that the leader accepts crashes a node, either now or when the log is replayed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 

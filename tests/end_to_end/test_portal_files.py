@@ -1,7 +1,5 @@
 """A certificate that the portal could not start with is refused by a push, and shows in status."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab.hosts import TOOLS, needs

@@ -1,7 +1,5 @@
 """A hook's `on_demote` after its daemon, or daemon and guard together, have died."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

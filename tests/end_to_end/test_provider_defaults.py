@@ -1,7 +1,5 @@
 """A real portal and its provider: rechecks by default, after an upgrade, and a new issuer."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, contextmanager
 
 import httpx2

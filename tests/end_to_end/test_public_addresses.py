@@ -1,7 +1,5 @@
 """Without mTLS, a cluster stays away from public addresses. All of them are in namespaces here."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

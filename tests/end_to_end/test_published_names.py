@@ -1,7 +1,5 @@
 """Payroll moves, and a laptop of the staff sees a real dnsmasq and real rules agree on it."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """The Reactor on real daemons: acknowledged events survive, and the rules' actions run."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

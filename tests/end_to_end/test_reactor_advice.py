@@ -1,7 +1,5 @@
 """An operator follows the warnings about dead alerts and about a full state, on real daemons."""
 
-from __future__ import annotations
-
 import re
 import shlex
 

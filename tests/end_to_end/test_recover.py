@@ -1,7 +1,5 @@
 """`cluster recover` after a lost majority, on real processes: its refusals, results and files."""
 
-from __future__ import annotations
-
 import shutil
 from functools import partial
 from pathlib import Path

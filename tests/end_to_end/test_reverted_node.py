@@ -1,7 +1,5 @@
 """A node whose disk goes back in time, as that of a virtual machine does, on real processes."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`nefia service logs` on real daemons, through a crash, a switchover and a failover."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The documented set-up of a cluster, and its exact output."""
 
-from __future__ import annotations
-
 import json
 import tempfile
 from collections.abc import Iterator

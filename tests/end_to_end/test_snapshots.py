@@ -1,7 +1,5 @@
 """Snapshots on real processes: transfers to a follower under load, and kills at bad times."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

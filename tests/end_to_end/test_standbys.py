@@ -1,7 +1,5 @@
 """Status on real daemons whose machines are in the wrong networks for a virtual IP."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.base.errors import EXIT_DEGRADED

@@ -1,7 +1,5 @@
 """A real daemon with little memory: its derived limit, a reload, and what it reports."""
 
-from __future__ import annotations
-
 import os
 import signal
 from urllib.request import urlopen

@@ -1,7 +1,5 @@
 """The daemon's notifications to a service manager, and that the unit file matches them."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """TLS on real daemons: admission, the replacement of certificates, and bad handshakes."""
 
-from __future__ import annotations
-
 import os
 import signal
 import ssl

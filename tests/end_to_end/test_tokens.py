@@ -1,7 +1,5 @@
 """A table of attempts to join with different tokens, and their results, on real processes."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import time

@@ -1,7 +1,5 @@
 """Edits of a tunnel that would leave somebody more access than is meant, with real packets."""
 
-from __future__ import annotations
-
 import re
 import socket
 

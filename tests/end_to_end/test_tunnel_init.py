@@ -1,7 +1,5 @@
 """Sets up a gateway from scratch with the commands alone, and a hook that sets a preshared key."""
 
-from __future__ import annotations
-
 import json
 import signal
 

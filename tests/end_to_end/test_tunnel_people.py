@@ -1,7 +1,5 @@
 """The help desk's commands, on real daemons and with real WireGuard clients."""
 
-from __future__ import annotations
-
 import json
 from datetime import datetime, timedelta
 from pathlib import Path

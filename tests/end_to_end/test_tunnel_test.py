@@ -1,7 +1,5 @@
 """`nefia tunnel test` on real daemons. The table of broken paths has many more faults."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """A running cluster is upgraded node by node to a build with a newer feature level."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """On real daemons, `status`, `why`, MCP and the status page tell the same bad news."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

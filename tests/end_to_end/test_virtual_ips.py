@@ -1,7 +1,5 @@
 """Virtual IPs of real daemons: copies on a standby, strangers, and changes behind nefia's back."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.end_to_end.dual_stack import BOTH_IPS, SERVICE, dual_stack_site, two_owners

@@ -1,7 +1,5 @@
 """150 clients of each version of wg-easy move over, and try their old files."""
 
-from __future__ import annotations
-
 import socket
 import time
 

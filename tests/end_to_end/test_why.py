@@ -1,7 +1,5 @@
 """`nefia cluster why` and `status --check` on real daemons, as peers stall, fall silent and die."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

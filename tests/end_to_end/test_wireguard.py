@@ -1,7 +1,5 @@
 """Real WireGuard over real daemons: remote hosts find the new leader by themselves."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode
 from pathlib import Path

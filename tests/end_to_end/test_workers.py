@@ -4,8 +4,6 @@ Every task is done in the end, and no token is given to two claims. An answer is
 token is not the task's newest, or if its lease has expired.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter, defaultdict

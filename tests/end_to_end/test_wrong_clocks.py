@@ -1,7 +1,5 @@
 """Real daemons, whose OpenSSL sees the wrong date too. The simulator has many more cases."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

@@ -7,8 +7,6 @@ it with each certificate, or waits for the daemon to connect. The stranger accep
 every refusal is the daemon's.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Gives the frames of a lying member to both ends of a connection for calls."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any

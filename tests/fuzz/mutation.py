@@ -1,7 +1,5 @@
 """Mutates valid inputs into nearly valid ones, which get deepest into a parser."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from random import Random
 

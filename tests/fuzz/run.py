@@ -6,8 +6,6 @@ Input n of a target depends only on the seed, the target's name and n. A failure
 hexadecimal and the command that repeats it, and the exit code is 1.
 """
 
-from __future__ import annotations
-
 import argparse
 import resource
 import sys

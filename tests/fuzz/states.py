@@ -5,8 +5,6 @@ leader would refuse are skipped. The rest must apply, and leave a state that can
 and restored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from random import Random

@@ -1,7 +1,5 @@
 """The parsers of untrusted bytes. Each must return, or raise its documented error."""
 
-from __future__ import annotations
-
 import hmac
 import json
 import ssl

@@ -3,8 +3,6 @@
 Here Hypothesis drives the same mutations, so that it can shrink a failing input.
 """
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Hosts that take virtual IPs without a daemon, and what their neighbour knows of them."""
 
-from __future__ import annotations
-
 import json
 
 from tests.guard.plan_runner import Runner

@@ -1,7 +1,5 @@
 """Runs a real guard process, with the test playing the daemon on its connection."""
 
-from __future__ import annotations
-
 import select
 import signal
 import socket

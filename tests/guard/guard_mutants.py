@@ -1,7 +1,5 @@
 """The safety rules of the guard's state machine, each removed by patching its source."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from types import ModuleType

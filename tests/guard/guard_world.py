@@ -3,8 +3,6 @@
 The checks use the simulated world's state, and not the state machine's view of it.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping
 from random import Random

@@ -1,7 +1,5 @@
 """Processes that hide from a guard, and guards that lack a way to find them."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

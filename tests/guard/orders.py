@@ -1,7 +1,5 @@
 """Orders for the guard's state machine, and its answers."""
 
-from __future__ import annotations
-
 from nefia.base.commitment import SECRET_BYTES
 from nefia.guard.effects import SendToDaemon
 from nefia.guard.ipc import FromGuard

@@ -4,8 +4,6 @@
 input, and writes one JSON value for each. The argument holds the service's settings.
 """
 
-from __future__ import annotations
-
 import json
 import select
 import subprocess

@@ -1,7 +1,5 @@
 """A virtual IP: the frames that announce it, and a neighbour that follows it."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Iterator

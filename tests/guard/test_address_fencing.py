@@ -1,7 +1,5 @@
 """Virtual IPs in a real kernel: the lease, the lifetime, routes, and exact removal."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -1,7 +1,5 @@
 """A hook's background process may go on writing, as it may under systemd."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.guard.guard_driver import guard, hook

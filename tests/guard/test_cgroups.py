@@ -1,8 +1,6 @@
 """Each service has a cgroup, which holds even the processes that a search of /proc cannot
 attribute."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A real guard reveals a tenure's secret when its daemon's process has ended, not before."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """The kernel kills a guard that is frozen during a tenure, and only then."""
 
-from __future__ import annotations
-
 import math
 import os
 import signal

@@ -1,7 +1,5 @@
 """The guard as a systemd unit: `nefia guard`, and the two unit files."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A real guard that keeps a virtual IP and a tunnel's process after the lease has lapsed."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

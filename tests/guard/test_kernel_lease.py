@@ -1,7 +1,5 @@
 """The lease in nftables: its rules, who can renew it and until when, and its restoration."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ Holding the real locks would stall the whole machine. So each request that takes
 waits here while a file of that name exists, in whichever thread makes it.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor

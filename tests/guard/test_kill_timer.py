@@ -1,7 +1,5 @@
 """The timer by which the kernel kills a process."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A link with the tunnel's name is deleted only if it is the hub, or serves nobody."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Escaping in the guard's log. tests/daemon/test_logs.py covers the daemon's."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

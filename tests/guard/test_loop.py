@@ -1,7 +1,5 @@
 """A real guard with real processes, which end on time however they behave."""
 
-from __future__ import annotations
-
 import math
 import os
 import signal

@@ -1,7 +1,5 @@
 """Netlink messages: their bytes, and the kernel's answers."""
 
-from __future__ import annotations
-
 import errno
 import gc
 import subprocess

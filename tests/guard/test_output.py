@@ -1,7 +1,5 @@
 """What real commands print reaches a real guard's log and tail, whole and in order."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

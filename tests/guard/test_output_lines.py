@@ -1,7 +1,5 @@
 """The pure parts of a command's way into the log: its lines, their rate, and its tail."""
 
-from __future__ import annotations
-
 import re
 import time
 from itertools import pairwise

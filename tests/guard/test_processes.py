@@ -1,7 +1,5 @@
 """The guard's conclusions from /proc, which cannot be read atomically."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """A command's process between its fork and its exec."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The guard's decisions, in a simulated world, and without each of its rules."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

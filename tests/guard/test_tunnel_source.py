@@ -1,7 +1,5 @@
 """The source address of a tunnel's packets, also where the kernel forbids writing into packets."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """No single stuck process defeats fencing, even if it cannot be killed."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -1,7 +1,5 @@
 """Real WireGuard tunnels: starts, stops and fencing, as seen by a host at the other end."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

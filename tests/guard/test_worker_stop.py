@@ -1,7 +1,5 @@
 """The planned stop of a worker that is a tree of processes, under a real guard."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 

@@ -1,7 +1,5 @@
 """A real tunnel that a plan brings up without a daemon."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """The tunnel's real service, with a fake store, `wg` and guard."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A fake link whose peers a hook can change."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

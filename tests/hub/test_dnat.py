@@ -1,7 +1,5 @@
 """Which NAT rules take a port away. The rules are loaded into a kernel, and listed from there."""
 
-from __future__ import annotations
-
 import shlex
 from concurrent.futures import ThreadPoolExecutor
 from ipaddress import ip_address

@@ -1,7 +1,5 @@
 """The tunnel service against a fake wg and ip: its peers, routes and recorded endpoints."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

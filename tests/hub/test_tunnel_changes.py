@@ -1,7 +1,5 @@
 """A hub follows what changes around it: its file together with wg, and its peers' host names."""
 
-from __future__ import annotations
-
 import math
 import re
 import socket

@@ -1,7 +1,5 @@
 """A hub keeps the settings of its hooks, restores lost ones, and remembers all its peers."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """A PostUp that adds a peer's route works, as it did when nefia added no route before it."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

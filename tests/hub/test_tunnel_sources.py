@@ -1,7 +1,5 @@
 """A hub warns of clients whose IP version has no `source`."""
 
-from __future__ import annotations
-
 import pytest
 from attrs import evolve
 

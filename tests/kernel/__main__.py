@@ -5,8 +5,6 @@ python -m tests.kernel tests/kernel -k apparmor   one selection, by pytest's arg
 python -m tests.kernel --shell 'uname -r'         one shell command, in the copy of the checkout
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shlex

@@ -1,7 +1,5 @@
 """Runs a shell script on Debian's own kernel, in qemu: software emulation, no network device."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tempfile

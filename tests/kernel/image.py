@@ -1,7 +1,5 @@
 """The guest's disks: a cached Debian system with nefia's dependencies, and the checkout's code."""
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import shutil

@@ -1,7 +1,5 @@
 """A machine whose daemon and guard run from the shipped units, under a systemd of its own."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Many beacons send events through failovers. Each acknowledged event needs exactly one task."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections import Counter, deque

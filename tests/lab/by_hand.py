@@ -3,8 +3,6 @@
 python -m tests.lab.by_hand DIRECTORY
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

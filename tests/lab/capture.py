@@ -1,7 +1,5 @@
 """The WireGuard messages that a router gets from a site's machines, whichever address they use."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from contextlib import ExitStack, suppress

@@ -3,8 +3,6 @@
 Their times are Unix times, like those of the history.
 """
 
-from __future__ import annotations
-
 import math
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Lets a service's own user run the tests' Python, which may lie in root's home."""
 
-from __future__ import annotations
-
 import shlex
 import stat
 import sys

@@ -1,7 +1,5 @@
 """A provider that needs time to move the hub's address, as with a cloud's floating IP."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

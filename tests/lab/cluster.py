@@ -1,7 +1,5 @@
 """Clusters of real daemons, driven as an operator does: by the command line and the socket."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Self

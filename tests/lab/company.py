@@ -4,8 +4,6 @@ office    10.99.0.1 to .3, the machines    .100, a web server    .254, the route
 internet  203.0.113.1, the router, vpn.example.com    .2, pebble    .50, the laptop
 """
 
-from __future__ import annotations
-
 import shutil
 import ssl
 import sys

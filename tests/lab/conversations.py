@@ -3,8 +3,6 @@
 Both ends are sockets of this process, each made in its host's network namespace.
 """
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

@@ -1,7 +1,5 @@
 """Finds and corrupts a stopped daemon's files, and checks what has survived."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

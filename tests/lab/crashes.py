@@ -1,7 +1,5 @@
 """Common sequences of faults, for a cluster under load."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from datetime import datetime

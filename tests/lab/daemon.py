@@ -1,7 +1,5 @@
 """A node that is a child process of the test."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

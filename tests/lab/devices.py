@@ -3,8 +3,6 @@
 They are the kernel's if it has WireGuard, and otherwise each is a process of wireguard-go.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import struct

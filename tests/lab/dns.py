@@ -1,7 +1,5 @@
 """An office's name servers, and the ways in which a device asks one."""
 
-from __future__ import annotations
-
 import re
 import socket
 import threading

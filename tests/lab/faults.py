@@ -4,8 +4,6 @@ Each yields the time at which it began, on the monotonic clock. None waits for t
 test that goes on calls `Site.settle`. `disks` has the faults of disks.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -4,8 +4,6 @@ The commands and the answers are those of the page. Only options are added: apt 
 and to take wireguard-go instead of a kernel, and `nefia setup` to use pebble as its CA.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import select

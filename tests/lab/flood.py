@@ -1,7 +1,5 @@
 """Clients that ask daemons for their status as fast as those can answer."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections import Counter

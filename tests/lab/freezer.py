@@ -1,7 +1,5 @@
 """Processes that not even SIGKILL ends, like those that wait for a lock inside the kernel."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Iterator

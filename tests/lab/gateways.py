@@ -9,8 +9,6 @@ connections only by a SYN from the client's side, so a connection survives a fai
 new gateway has its conntrack entry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack
 from functools import partial

@@ -1,7 +1,5 @@
 """A hub that `nefia setup` has made, with a chat for its alerts and an administrator's browser."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import ssl

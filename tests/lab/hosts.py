@@ -4,8 +4,6 @@ wireguard-go keeps its socket in /run, so hosts that each have a wg0 cannot shar
 namespace lives as long as the process that holds it. It has no name, so nothing is left behind.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

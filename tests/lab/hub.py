@@ -4,8 +4,6 @@ machines 192.0.2.1-3, virtual IP .10 ─┬─ router .254 ── a link ── 
 server 192.0.2.100 ───────────────────┘
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import ExitStack
 from typing import Any

@@ -8,8 +8,6 @@ The site needs the network `DUAL_STACK`. Every client has two tunnels: wg4 to th
 address and wg6 to the IPv6 one. All files are in /etc/wireguard, where AppArmor allows them.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from functools import partial

@@ -6,8 +6,6 @@ device, prints a line, and from then on answers the hub's calls. If it is told t
 sends one small packet at an interval, as the background programs of a real laptop do.
 """
 
-from __future__ import annotations
-
 import hmac
 import json
 import os

@@ -1,7 +1,5 @@
 """A hub's wg0.conf, and the laptops that it lists. Each is a host of its own, with wg-quick."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Sequence
 from pathlib import Path

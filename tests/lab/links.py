@@ -1,7 +1,5 @@
 """A cable with delay and loss between two hosts. It needs no netem, which some kernels lack."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import select

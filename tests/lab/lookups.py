@@ -1,7 +1,5 @@
 """Resolves a name from each of the observer's clients that is a device of a hub with DNS."""
 
-from __future__ import annotations
-
 import itertools
 import socket
 import time

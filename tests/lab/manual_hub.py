@@ -1,7 +1,5 @@
 """Makes a site of Debian machines the hub of docs/guides/wireguard.md, with one remote host."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The events that an open connection has to survive. Each is made of one or more `faults`."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager

@@ -1,7 +1,5 @@
 """A network's addresses, and the cable that connects one host to its switch."""
 
-from __future__ import annotations
-
 from attrs import frozen
 
 from tests.lab.hosts import Host, Switch

@@ -1,7 +1,5 @@
 """What a test can do with any node, however it was installed and started."""
 
-from __future__ import annotations
-
 import glob
 import json
 import os

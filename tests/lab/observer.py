@@ -5,8 +5,6 @@ also watches the wire, and it compares the status and the history with what the 
 Where a hub answers DNS, those clients also resolve names.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Iterator, Sequence

@@ -4,8 +4,6 @@ The site needs the network `DUAL_STACK`. The laptops reach the server only throu
 server has a route into the tunnel only if the gateway has no NAT.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager

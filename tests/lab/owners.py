@@ -5,8 +5,6 @@ ARP or neighbour discovery. Both owners would answer one question. It does not m
 kernel lists: a frozen machine keeps its address, and is fenced if it stays silent.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import struct

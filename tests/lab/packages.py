@@ -1,7 +1,5 @@
 """Debian's programs that must not be installed, since that would start a server or a firewall."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

@@ -1,7 +1,5 @@
 """Patched copies of the package, from which daemons can run."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The lab's part in pytest: its options, its fixtures, and the observers' verdict on each test."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import tempfile

@@ -1,7 +1,5 @@
 """What an operator does on machines that have nefia installed."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -4,8 +4,6 @@ Each is a process with the real Python client. The producer numbers its tasks, a
 each number in shared memory, so a lost task shows although the state has long forgotten it.
 """
 
-from __future__ import annotations
-
 import logging
 import multiprocessing
 import time

@@ -1,7 +1,5 @@
 """Reactors for a cluster on loopback."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Gives nodes the `recording_service`, and reads when and where it has run."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from itertools import groupby, pairwise

@@ -8,8 +8,6 @@ however it dies. A stubborn service ignores SIGTERM, and so does its detached ch
 lock too. Times are seconds on CLOCK_MONOTONIC.
 """
 
-from __future__ import annotations
-
 import fcntl
 import mmap
 import os

@@ -4,8 +4,6 @@ machines 192.0.2.1-3, virtual IP .10 ─┬─ two remote hosts, .21 and .22
 a laptop without a file, .40 ─────────┴─ NAT .30 ── the third, which is the site's client
 """
 
-from __future__ import annotations
-
 import signal
 import time
 from collections.abc import Iterator

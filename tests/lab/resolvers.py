@@ -1,7 +1,5 @@
 """Real Unbound and BIND, with an internet that ends inside the site."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from nefia.hub.dns.upstreams import OUTSIDE_NAMES

@@ -1,7 +1,5 @@
 """Checks of a hub with addresses, tunnels and `COMMAND`, beside other users of nftables."""
 
-from __future__ import annotations
-
 import random
 import sys
 import time

@@ -1,7 +1,5 @@
 """Services for a site's nefia.yaml."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -4,8 +4,6 @@ eth0  192.0.2.1 and so on ── switch ── the observer, and any hosts that 
 eth1  10.231.7.1 and so on ── a second switch, only with a `backbone`
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The memory, descriptors and threads of processes, and whether they grow over a long run."""
 
-from __future__ import annotations
-
 import os
 import statistics
 from collections import Counter

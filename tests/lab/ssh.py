@@ -1,7 +1,5 @@
 """OpenSSH between a laptop and an office's server, without any keepalives."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 from collections.abc import Iterator

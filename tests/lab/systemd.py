@@ -1,7 +1,5 @@
 """A systemd in its own namespaces, for the units that the manual shows. It needs root."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """TCP servers and clients on test hosts. Ping proves nothing, since ufw lets it pass."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

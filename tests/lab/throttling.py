@@ -1,7 +1,5 @@
 """Gives a daemon only a share of a core, as a throttled virtual machine or container gets."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress

@@ -5,8 +5,6 @@ Root's daemon refuses a program, or a directory in its PATH, that another user c
 tests trusts these already, so the tests give the daemon stand-ins that root owns.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import shlex

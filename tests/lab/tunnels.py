@@ -1,7 +1,5 @@
 """The keys, files and addresses of WireGuard tunnels, and pings through them."""
 
-from __future__ import annotations
-
 import re
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """A real `ssh` session from each device to the site's server, in which somebody types."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager

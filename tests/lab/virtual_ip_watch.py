@@ -1,7 +1,5 @@
 """Checks in the kernel's tables that a virtual IP is on only one host at a time."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Closer looks than the observer's, for the length of a `with` block."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Iterator

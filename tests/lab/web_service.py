@@ -7,8 +7,6 @@ The client prints a line for each answer: its time in seconds on CLOCK_MONOTONIC
 the server's pid.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

@@ -1,7 +1,5 @@
 """A webhook for the Reactor. It checks signatures with the code from docs/guides/reactor.md."""
 
-from __future__ import annotations
-
 import json
 import threading
 import time

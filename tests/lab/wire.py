@@ -1,7 +1,5 @@
 """Follows WireGuard's handshakes on the devices' link, and drops the packets that a test names."""
 
-from __future__ import annotations
-
 import socket
 import time
 from collections import defaultdict

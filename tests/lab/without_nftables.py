@@ -1,7 +1,5 @@
 """Lets machines that share this kernel meet one without nftables."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import platform

@@ -1,7 +1,5 @@
 """The examples that test_examples.py leaves to other tests."""
 
-from __future__ import annotations
-
 from tests.manual.pages import Block, commands, section
 
 FILES = {

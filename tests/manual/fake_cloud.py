@@ -8,8 +8,6 @@ it has a path's beginning and what requests for it get: an HTTP status, or a key
 requests are appended to DIRECTORY/failed.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -7,8 +7,6 @@ runs, so `type` performs the `systemctl` commands itself.
     eth1  10.99.0.1 and so on, for Raft
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -9,8 +9,6 @@ The word after a block's fence gives its kind:
 * Any other `text` is a diagram.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The reference of commands is current and complete."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

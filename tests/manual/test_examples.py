@@ -19,8 +19,6 @@ A fault that a test plants in a page's program, such as an exception, is the tes
 test then runs the same program unchanged.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

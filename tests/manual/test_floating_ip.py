@@ -1,7 +1,5 @@
 """The manual's program for a cloud's floating IP, against a cloud whose API fails."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The manual's links, commands, paths and names exist. These tests start no daemon."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from functools import cache

@@ -1,7 +1,5 @@
 """The workers of docs/guides/queue.md, on real daemons."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Runs the workers of docs/guides/queue.md on real daemons, with results of every kind."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

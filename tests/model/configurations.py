@@ -1,7 +1,5 @@
 """The configurations of `tenure.pml`, each small enough for an exhaustive search."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Checks the model of contributing/model.md with Spin. Exits with 77 without spin or gcc."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

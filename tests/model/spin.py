@@ -1,7 +1,5 @@
 """Runs one search with Spin, and reads its result."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

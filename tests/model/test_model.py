@@ -1,7 +1,5 @@
 """The model fits its page and the code, and its runner can fail. The searches are in `run`."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from pkgutil import resolve_name

@@ -1,7 +1,5 @@
 """Mistakes that let a peer reach more than the access rules allow, or a user read a secret."""
 
-from __future__ import annotations
-
 from tests.mutants.mistakes import Mutant
 
 SERVICE = "nefia/hub/service.py"

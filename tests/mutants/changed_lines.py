@@ -1,7 +1,5 @@
 """Finds the lines that have changed since a commit, and the files that must never be mutated."""
 
-from __future__ import annotations
-
 import ast
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Mistakes in the repair of a corrupt log."""
 
-from __future__ import annotations
-
 from tests.mutants.mistakes import Mutant
 
 CORE = "nefia/raft/core.py"

@@ -1,7 +1,5 @@
 """Mistakes in the rules for the services' data."""
 
-from __future__ import annotations
-
 from tests.mutants.mistakes import Mutant
 
 KEEPER = "nefia/services/data/keeper.py"

@@ -1,7 +1,5 @@
 """Mistakes in the authentication of the datagrams between members."""
 
-from __future__ import annotations
-
 from tests.mutants.mistakes import Mutant
 
 KEYS, ACCEPTOR = "nefia/net/datagram_keys.py", "nefia/net/acceptor.py"

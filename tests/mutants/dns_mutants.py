@@ -1,7 +1,5 @@
 """What keeps the hub's DNS from strangers, and a device from other names, each taken away."""
 
-from __future__ import annotations
-
 from tests.mutants.mistakes import Mutant
 
 NAMES = "nefia/hub/peers/dns_names.py"

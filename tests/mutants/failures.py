@@ -3,8 +3,6 @@
 This is also a pytest plugin. With `--first-failure FILE`, it writes the first failure there.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

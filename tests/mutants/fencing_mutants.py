@@ -1,7 +1,5 @@
 """The mechanisms that fence and defend virtual IPs and units, each taken away. They need root."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from tests.mutants.mistakes import split_brain

@@ -1,7 +1,5 @@
 """Mistakes that let a lying member use up the terms, or lock out a member that was away."""
 
-from __future__ import annotations
-
 from tests.mutants.mistakes import Mutant
 
 VALIDATION = ("tests/raft/test_raft_validation.py",)

@@ -3,8 +3,6 @@
 `tests/guard/guard_mutants.py` has those of the guard's state machine.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from tests.mutants.mistakes import split_brain

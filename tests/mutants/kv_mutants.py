@@ -1,7 +1,5 @@
 """Mistakes in the key-value store."""
 
-from __future__ import annotations
-
 from tests.mutants.mistakes import Mutant
 
 STORE = "nefia/state/kv.py"

@@ -1,7 +1,5 @@
 """The conditions for repeated heartbeats, resumed terms and stalled disks, each taken away."""
 
-from __future__ import annotations
-
 from tests.mutants.mistakes import Mutant
 
 CORE, LEADER, LAPSE = "nefia/raft/core.py", "nefia/raft/leader.py", "nefia/raft/lapse.py"

@@ -4,8 +4,6 @@ The numbers up to 18 are mistakes that Raft implementations have really made. Th
 nefia's services, repairs and access.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from attrs import frozen

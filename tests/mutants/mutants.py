@@ -5,8 +5,6 @@ two owners, a lost acknowledged change, a majority without services, access that
 leaked secret or a stranger who passes for a member. `sample` measures how good the tests are.
 """
 
-from __future__ import annotations
-
 from tests.mutants.access_mutants import ACCESS_MUTANTS
 from tests.mutants.corruption_mutants import CORRUPTION_MUTANTS
 from tests.mutants.data_mutants import DATA_MUTANTS

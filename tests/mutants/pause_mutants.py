@@ -1,7 +1,5 @@
 """The mechanisms that deal with a leader after a pause of its machine, each taken away."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from tests.mutants.mistakes import split_brain

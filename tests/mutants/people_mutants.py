@@ -1,7 +1,5 @@
 """Each undoes one fix of a person's rights. The one property test has to notice most of them."""
 
-from __future__ import annotations
-
 from tests.mutants.mistakes import Mutant
 
 RULE = "nefia/state/tunnels/rule.py"

@@ -1,7 +1,5 @@
 """Mistakes in leader placement, which leave the services down or let them outlast a lease."""
 
-from __future__ import annotations
-
 from tests.mutants.mistakes import Mutant
 
 NUMBER = 24

@@ -4,8 +4,6 @@ mutmut's own runner is not used, because it leaves out decorated functions and c
 all mutants. One operator is added, which deletes a call whose result is unused, such as a sync.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Container, Iterator, Mapping
 from pathlib import Path

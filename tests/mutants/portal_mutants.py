@@ -1,7 +1,5 @@
 """Mistakes that let a visitor of the portal do more than the link or the sign-in allows."""
 
-from __future__ import annotations
-
 from tests.mutants.mistakes import Mutant
 
 GATE = "nefia/hub/actions/gate.py"

@@ -3,8 +3,6 @@
 The simulation of a cluster's failovers, or that of one guard, must notice each.
 """
 
-from __future__ import annotations
-
 from tests.mutants.mistakes import Mutant
 
 LEADERSHIP = "nefia/services/tenure.py"

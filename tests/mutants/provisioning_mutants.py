@@ -1,7 +1,5 @@
 """Mistakes in pushes, renewals, CA rotations and invitations."""
 
-from __future__ import annotations
-
 from tests.mutants.mistakes import Mutant
 
 PUSHES = "tests/node/push/test_push.py"

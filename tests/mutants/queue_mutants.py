@@ -1,7 +1,5 @@
 """Mistakes that give a task to two workers, or let a worker do more than it was granted."""
 
-from __future__ import annotations
-
 from tests.mutants.mistakes import Mutant
 
 RELEASES = "tests/node/test_node_releases.py"

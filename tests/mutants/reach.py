@@ -7,8 +7,6 @@ This is also a pytest plugin. `--record-reach FILE` runs the tests that the file
 line for each. `--limits FILE` runs the tests that the file names, in its order.
 """
 
-from __future__ import annotations
-
 import ast
 import json
 import resource

@@ -1,7 +1,5 @@
 """Mistakes in asking the provider again, which keep a leaver in or leak a token."""
 
-from __future__ import annotations
-
 from tests.mutants.mistakes import Mutant
 
 ROUNDS = "nefia/hub/actions/rechecks.py"

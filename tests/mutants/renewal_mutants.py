@@ -1,7 +1,5 @@
 """Each removes one condition under which nefia overlooks a certificate's dates."""
 
-from __future__ import annotations
-
 from tests.mutants.mistakes import Mutant
 
 LATE, CONNECTION = "nefia/provisioning/late_renewal.py", "nefia/tls/connection.py"

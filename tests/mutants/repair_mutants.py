@@ -1,7 +1,5 @@
 """Mistakes that erase sound data or prevent a repair: see `mistakes`."""
 
-from __future__ import annotations
-
 from tests.mutants.mistakes import Mutant
 
 CORE = "nefia/raft/core.py"

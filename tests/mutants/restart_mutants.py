@@ -1,7 +1,5 @@
 """Mistakes in what a node remembers across a crash: its promoted hooks, and its commit index."""
 
-from __future__ import annotations
-
 from tests.mutants.mistakes import Mutant
 
 LOSSES = "nefia/node/monitors/losses.py"

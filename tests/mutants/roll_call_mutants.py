@@ -1,7 +1,5 @@
 """What keeps a new hub's calls from granting access or ending sessions, each taken away."""
 
-from __future__ import annotations
-
 from tests.mutants.mistakes import Mutant
 
 REPEATED_CALLS = "nefia/hub/link/repeated_calls.py"

@@ -6,8 +6,6 @@ that first causes any other exception or a hang is broken, because it shows noth
 checks. At the end, the seeds and tests that have killed must pass on the unchanged tree.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -5,8 +5,6 @@ reach it, until one fails or the time is used. The same command resumes a run. D
 after large changes.
 """
 
-from __future__ import annotations
-
 import argparse
 import fcntl
 import json

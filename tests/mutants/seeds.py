@@ -3,8 +3,6 @@
 It prints one line for each seed: its violation, or an empty line. A crash ends the program.
 """
 
-from __future__ import annotations
-
 import signal
 import sys
 from collections.abc import Callable

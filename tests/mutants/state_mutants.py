@@ -1,7 +1,5 @@
 """Mistakes in validating commands, and in handling a committed one that cannot be applied."""
 
-from __future__ import annotations
-
 from tests.mutants.mistakes import Mutant
 
 REBUILD = "tests/node/test_node_state_rebuild.py"

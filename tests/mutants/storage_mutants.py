@@ -1,7 +1,5 @@
 """Mistakes in the code that makes a node's data durable."""
 
-from __future__ import annotations
-
 from tests.mutants.mistakes import Mutant
 
 LOG_FILES = "nefia/storage/wal/log_files.py"

@@ -1,7 +1,5 @@
 """Mistakes that let a leader stay in the way although it cannot commit or serve."""
 
-from __future__ import annotations
-
 from attrs import evolve
 
 from tests.mutants.mistakes import Mutant

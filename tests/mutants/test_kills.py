@@ -1,7 +1,5 @@
 """Only a violation or a failed assertion kills a mutant. Any other failure breaks the run."""
 
-from __future__ import annotations
-
 import py_compile
 from pathlib import Path
 

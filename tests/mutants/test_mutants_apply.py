@@ -1,7 +1,5 @@
 """Every mutant still applies to the source. `tests.mutants.run` checks that all are killed."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections import Counter

@@ -1,7 +1,5 @@
 """The measurement with random mutants counts only real kills, and stays within its time."""
 
-from __future__ import annotations
-
 import ast
 import subprocess
 

@@ -1,7 +1,5 @@
 """A copy of the source tree, in which mutants are planted one after another and checks are run."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

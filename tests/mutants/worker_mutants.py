@@ -1,7 +1,5 @@
 """Each removes one safeguard of `nefia.Worker` or `nefia queue work`."""
 
-from __future__ import annotations
-
 from tests.mutants.mistakes import Mutant
 
 WORKER = "nefia/admin/worker.py"

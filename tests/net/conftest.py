@@ -1,7 +1,5 @@
 """Fixtures for tests of the mesh."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """Test nodes that consist only of a mesh, and record its events."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from random import Random
 from typing import Any

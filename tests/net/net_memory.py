@@ -1,7 +1,5 @@
 """An in-memory network. Addresses are "<node>:<port>", and the test controls every fault."""
 
-from __future__ import annotations
-
 import errno
 import heapq
 import math

@@ -1,7 +1,5 @@
 """The bytes of a connection for calls. Members of other versions rely on them."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from nefia.base.errors import NotFound

@@ -1,7 +1,5 @@
 """Datagrams at the Raft address: wanted ones arrive, and the rest costs almost nothing."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

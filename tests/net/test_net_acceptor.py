@@ -1,7 +1,5 @@
 """Incoming connections: malformed input, silence, floods, wrong names and joining."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Calls between members: their results, limits and order, and what faults of the network do."""
 
-from __future__ import annotations
-
 import math
 from random import Random
 

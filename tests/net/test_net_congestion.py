@@ -1,7 +1,5 @@
 """Large messages on a narrow link. tests/trials/test_narrow_link.py has real daemons."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Distinguishing a crashed peer from one that has left or is merely silent."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from trio.testing import MockClock

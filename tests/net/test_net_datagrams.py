@@ -1,7 +1,5 @@
 """Messages by datagram: which go there, and that nobody but the lane's peer can send them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 

@@ -1,7 +1,5 @@
 """When a peer counts as lost."""
 
-from __future__ import annotations
-
 from nefia.net.liveness import REFUSAL_FRESH_SECONDS, LivenessDetector
 
 LONG = 10 * REFUSAL_FRESH_SECONDS

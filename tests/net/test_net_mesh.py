@@ -1,7 +1,5 @@
 """Lanes between meshes in memory: messages arrive, and broken lanes reconnect."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

@@ -1,7 +1,5 @@
 """Probes."""
 
-from __future__ import annotations
-
 import pytest
 from trio.testing import MockClock
 

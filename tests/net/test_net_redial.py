@@ -1,7 +1,5 @@
 """A lane is redialled as soon as a cut is over, and for nothing else (`nefia.net.bypass`)."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """The mesh over real sockets on loopback, for behaviour that only real sockets show."""
 
-from __future__ import annotations
-
 import errno
 import signal
 import socket

@@ -1,7 +1,5 @@
 """Which connections tell a node the term of a member."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from attrs import evolve

@@ -1,7 +1,5 @@
 """Snapshot transfers: flow control, refusals, and peers that stall, lie or send garbage."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import pytest

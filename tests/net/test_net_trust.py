@@ -1,7 +1,5 @@
 """The checks of certificates beyond TLS itself: node ids and revocation."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.base.streams import PeerCertificate

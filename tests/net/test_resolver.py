@@ -1,7 +1,5 @@
 """Names on a name server that fails, hangs or changes its mind, and the file that keeps them."""
 
-from __future__ import annotations
-
 import errno
 import json
 import socket

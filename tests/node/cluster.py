@@ -4,8 +4,6 @@
 API. Each leadership, the time that a node spends in its leadership scope, is recorded.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable, Sequence
 from random import Random

@@ -1,7 +1,5 @@
 """An example of every condition, and ways to report one and to see it recorded."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Any

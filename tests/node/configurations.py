@@ -1,7 +1,5 @@
 """Configurations for the services of simulated nodes."""
 
-from __future__ import annotations
-
 import trio
 
 from nefia.config.schema.services import CommandConfig

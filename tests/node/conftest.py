@@ -1,7 +1,5 @@
 """Fixtures for clusters of real nodes in one event loop, on simulated time."""
 
-from __future__ import annotations
-
 import inspect
 import os
 from collections.abc import Iterator

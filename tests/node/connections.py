@@ -3,8 +3,6 @@
 `Cluster.ask` calls the dispatcher directly, so the node never sees such a client leave.
 """
 
-from __future__ import annotations
-
 import json
 from functools import partial
 from typing import Any, Self

@@ -5,8 +5,6 @@ the content that it has last written, or on content for which an operator has ty
 That also holds for the shop after an edit has renamed it, or has changed or dropped its `data`.
 """
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from itertools import count

@@ -1,7 +1,5 @@
 """Clusters of embedded nodes, each with an application state machine and service."""
 
-from __future__ import annotations
-
 import math
 from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Stand-ins for services with slow stops under a guard, for in-memory clusters."""
 
-from __future__ import annotations
-
 import math
 
 import trio

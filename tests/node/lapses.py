@@ -1,7 +1,5 @@
 """Lets the lease of a simulated leader lapse, and resume."""
 
-from __future__ import annotations
-
 import math
 
 import trio

@@ -1,7 +1,5 @@
 """Breaks the services of simulated nodes, and follows where they move."""
 
-from __future__ import annotations
-
 import msgspec
 import trio
 

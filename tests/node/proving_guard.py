@@ -3,8 +3,6 @@
 The real guard's `TenureProof` decides when a secret may be sent.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from random import Random

@@ -1,7 +1,5 @@
 """Random faults of simulated nodes, and their end."""
 
-from __future__ import annotations
-
 import contextlib
 from random import Random
 

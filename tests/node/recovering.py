@@ -1,7 +1,5 @@
 """Brings one simulated node back alone, from a backup or from its own data."""
 
-from __future__ import annotations
-
 import time
 
 from attrs import evolve

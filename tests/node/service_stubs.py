@@ -1,7 +1,5 @@
 """Stub services and guards that only record when they run, for in-memory clusters."""
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Callable, Sequence

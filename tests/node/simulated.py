@@ -1,7 +1,5 @@
 """Runs Trio deterministically on simulated time."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from random import Random

@@ -1,7 +1,5 @@
 """Helpers for clusters that take snapshots, and for inspecting their disks."""
 
-from __future__ import annotations
-
 from random import Random
 
 import trio

@@ -7,8 +7,6 @@ the real ones. The node is `a`. At first it leads term 7 with the default timeou
 100, and all members are healthy.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from random import Random

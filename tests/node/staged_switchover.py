@@ -1,7 +1,5 @@
 """A staged node (`staged`) that can switch over."""
 
-from __future__ import annotations
-
 import trio
 
 from nefia.node.placement.detours import Detours, FetchedReport

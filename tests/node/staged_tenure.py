@@ -1,7 +1,5 @@
 """A staged node (`staged`) with the real tenures and supervisor, and a guard that takes notes."""
 
-from __future__ import annotations
-
 import math
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Clusters of simulated nodes, and what they say of their standbys."""
 
-from __future__ import annotations
-
 from nefia.node.monitors.standbys import CHECK_SECONDS, LASTING_SECONDS
 from tests.node.moving import run_on
 from tests.node.service_stubs import ServiceCluster

@@ -1,7 +1,5 @@
 """Clusters of simulated nodes whose disks stall."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import trio

@@ -1,7 +1,5 @@
 """Entries from the leader are decoded once, and refused if this version does not know them."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.base.errors import NewerFormat

@@ -1,7 +1,5 @@
 """Malformed input from a leader, a member or an impostor must not crash a node."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

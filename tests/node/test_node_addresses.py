@@ -1,7 +1,5 @@
 """Members at new addresses, a second machine with a member's identity, and a removed, dead node."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

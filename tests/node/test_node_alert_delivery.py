@@ -1,7 +1,5 @@
 """Who gets a message if a channel refuses a part, and what the test of a channel reports."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """What a person is told about a cluster of real nodes, and how often."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

@@ -1,7 +1,5 @@
 """An application's state machine on whole nodes: replication, snapshots, and mixed clusters."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """A leader limits its unapplied proposals by their work, however short the commands are."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

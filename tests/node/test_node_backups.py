@@ -1,7 +1,5 @@
 """The record of backups, and the notice when they stop."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """Bootstrapping a cluster, and resolving a duplicate one."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """Changes and reads: each answer to a client is true."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """A node whose wall clock is wrong shows in the status, and gives way if it runs a hub."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

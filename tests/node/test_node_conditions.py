@@ -1,7 +1,5 @@
 """Conditions on real nodes: from a source to the history, across failovers and upgrades."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 

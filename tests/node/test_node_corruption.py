@@ -1,7 +1,5 @@
 """Nodes that have lost part of their log repair it from the other members."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """A service with `data` or `shared_data` starts only on what it has last written."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from random import Random

@@ -1,7 +1,5 @@
 """Whole nodes on a network whose connections back off like TCP's."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

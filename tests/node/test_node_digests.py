@@ -1,7 +1,5 @@
 """A node whose state differs from the majority's reports it and fetches another."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.base.errors import DataDamaged, NefiaError

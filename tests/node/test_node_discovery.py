@@ -1,7 +1,5 @@
 """A node outside any cluster, and the detection of clock skew and configuration drift."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The cluster's own events, from their source to a Reactor's rules, on real nodes."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Hashable
 from typing import Any

@@ -1,7 +1,5 @@
 """Which node leads after a fault, and how soon. Times are simulated."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """The requests to conntrackd and its status, with a fake. end_to_end/test_flows uses a real one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from ipaddress import ip_interface
 from pathlib import Path

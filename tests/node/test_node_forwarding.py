@@ -1,7 +1,5 @@
 """A follower forwards its clients' changes in batches and in order, and tells the truth."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """A cluster whose first node was written from another cluster's snapshot."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 import trio

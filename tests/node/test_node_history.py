@@ -1,7 +1,5 @@
 """A cluster's event history, its feature level, and the automatic removal of dead members."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

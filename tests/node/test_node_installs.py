@@ -1,7 +1,5 @@
 """Snapshot transfers to lagging nodes, under faults (dissertation, chapter 5)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from random import Random
 

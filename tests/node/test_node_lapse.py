@@ -1,7 +1,5 @@
 """What becomes of the services when the leader's lease lapses, and perhaps returns."""
 
-from __future__ import annotations
-
 import math
 from functools import partial
 

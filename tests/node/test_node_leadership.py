@@ -1,7 +1,5 @@
 """The leadership scope: it ends with the lease, and no two nodes are in it at once."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

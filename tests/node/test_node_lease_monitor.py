@@ -1,7 +1,5 @@
 """Status says when a machine does not keep up with the fast profile (docs/operate/timeouts.md)."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from attrs import evolve

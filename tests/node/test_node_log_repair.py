@@ -1,7 +1,5 @@
 """Filling a gap in the log from another member, while the core keeps running on either side."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from random import Random
 from types import SimpleNamespace

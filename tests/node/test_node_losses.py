@@ -1,7 +1,5 @@
 """A node that can know of lost committed entries says so, and no other node does."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Bootstrapping a cluster and changing its membership, on real nodes."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import Any
 

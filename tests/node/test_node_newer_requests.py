@@ -1,7 +1,5 @@
 """A request that a member does not know needs an upgrade, and is no typing error."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.base.errors import InvalidArgument, NefiaError, UnknownAction

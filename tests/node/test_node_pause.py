@@ -1,7 +1,5 @@
 """A leader wakes from a pause that its clocks do not show, as under a hypervisor."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """Whichever node breaks, the services run on a node that is eligible to lead."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import msgspec

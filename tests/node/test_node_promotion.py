@@ -1,7 +1,5 @@
 """How many writes lie between an election and the start of the services."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

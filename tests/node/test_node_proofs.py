@@ -1,7 +1,5 @@
 """How a node treats the datagrams about its leader's tenure (docs/design/fencing.md)."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

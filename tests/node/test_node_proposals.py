@@ -1,7 +1,5 @@
 """The queue of proposals: its length, its batching into entries, and its timeouts."""
 
-from __future__ import annotations
-
 import math
 from functools import partial
 

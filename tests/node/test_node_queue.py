@@ -1,7 +1,5 @@
 """Waiting claims, watchers and retention, on real nodes."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager
 from typing import Any

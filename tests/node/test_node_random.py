@@ -1,7 +1,5 @@
 """Under random faults, each acknowledged change is applied exactly once on every node."""
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 from random import Random

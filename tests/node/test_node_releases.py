@@ -1,7 +1,5 @@
 """When a client leaves without its claim's answer, only that delivery of the claim is undone."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

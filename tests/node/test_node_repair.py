@@ -1,7 +1,5 @@
 """Nodes repair corrupt snapshots and logs from any member, and keep their own sound entries."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

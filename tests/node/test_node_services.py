@@ -1,7 +1,5 @@
 """Which node runs the leader's services, from when and until when."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from attrs import evolve

@@ -1,7 +1,5 @@
 """Crash loops, and scheduled jobs that fail or never run. They alert, and pass `--check`."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

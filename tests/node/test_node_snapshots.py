@@ -1,7 +1,5 @@
 """Real nodes take snapshots, compact their logs, start from snapshots and restore them."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from io import BytesIO
 from random import Random

@@ -1,7 +1,5 @@
 """A recovered cluster warns if the nodes that it left out run as a cluster of their own."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

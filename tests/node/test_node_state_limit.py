@@ -1,7 +1,5 @@
 """How a cluster chooses its state limit, and how its nodes report it."""
 
-from __future__ import annotations
-
 import weakref
 
 import pytest

@@ -1,7 +1,5 @@
 """A committed command that cannot be applied changes nothing, and the cluster goes on."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """Cluster time on real nodes, and that an idle cluster writes nothing."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

@@ -1,7 +1,5 @@
 """A leader waits for its predecessor, wherever a lapse interrupts it."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from attrs import evolve

@@ -1,7 +1,5 @@
 """Many waiting claims, or a slow watcher, cost the event loop no more than a few."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Workers that die, stall and answer late, while nodes crash, freeze and are partitioned."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from random import Random
 from typing import Any

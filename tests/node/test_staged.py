@@ -3,8 +3,6 @@
 Each scenario runs on a staged node and on a real one, in a simulated cluster.
 """
 
-from __future__ import annotations
-
 import inspect
 import math
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """`nefia service start` answers in time, although the service has to wait for its data."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 import trio

@@ -1,7 +1,5 @@
 """Just enough of a browser to use the portal's pages through ASGI: cookies, links and forms."""
 
-from __future__ import annotations
-
 from base64 import b64decode
 from html.parser import HTMLParser
 from urllib.parse import urljoin

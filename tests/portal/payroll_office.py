@@ -1,7 +1,5 @@
 """An office of three machines in which only finance reaches payroll, and its help desk."""
 
-from __future__ import annotations
-
 from unittest.mock import AsyncMock
 
 import pytest

@@ -3,8 +3,6 @@
 Clients reach it through a relay, which counts their requests, and can lose an answer or refuse.
 """
 
-from __future__ import annotations
-
 import json
 import ssl
 import threading

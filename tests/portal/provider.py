@@ -1,7 +1,5 @@
 """A small OpenID Connect provider on loopback, whose answers a test can change."""
 
-from __future__ import annotations
-
 import functools
 import json
 import secrets

@@ -1,7 +1,5 @@
 """The portal's OpenID client in front of a small provider."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A change of many people is all or nothing, with its history, wherever its leader dies."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

@@ -1,7 +1,5 @@
 """The help desk's pages: people, their reach, the history, renaming, and lists of invitations."""
 
-from __future__ import annotations
-
 import csv
 
 import pytest

@@ -1,7 +1,5 @@
 """What administrators and staff see and do."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -5,8 +5,6 @@ status page and the alerts ask them directly. The command line and MCP block on 
 get the answers that the node has just given.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from functools import partial

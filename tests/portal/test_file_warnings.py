@@ -1,7 +1,5 @@
 """Administrators are told about a file that will not work, or no longer does."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 import pytest

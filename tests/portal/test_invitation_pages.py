@@ -1,7 +1,5 @@
 """What an invited person sees."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """The list of devices in Chromium, on the narrowest screen that shows it as a table."""
 
-from __future__ import annotations
-
 import html
 import json
 import re

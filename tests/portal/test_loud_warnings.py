@@ -1,7 +1,5 @@
 """The portal says when redundancy is lost, and when the rules drop a file's name server."""
 
-from __future__ import annotations
-
 import trio
 
 from nefia.api.remarks.tunnels import PeersNotSet

@@ -1,7 +1,5 @@
 """The page Machines, and maintenance without a shell."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 import pytest

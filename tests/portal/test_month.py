@@ -1,7 +1,5 @@
 """A month at the help desk: a leaver, a laptop that is handed on, and teams that change."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.hub.actions.payroll_policy import POLICY

@@ -1,7 +1,5 @@
 """Signing in at a provider: what is accepted, what is refused, and what an outage does."""
 
-from __future__ import annotations
-
 import ssl
 import time
 from urllib.parse import parse_qs, urlsplit

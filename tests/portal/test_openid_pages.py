@@ -1,7 +1,5 @@
 """The pages of a sign-in by OpenID Connect. tests/hub/actions/ has what the daemon makes of it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace

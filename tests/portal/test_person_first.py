@@ -1,7 +1,5 @@
 """The help desk invites people, assigns lists of devices, and sends links for new files."""
 
-from __future__ import annotations
-
 import csv
 
 from tests.hub.actions.office import restrict, split_person, states

@@ -1,7 +1,5 @@
 """What a new administrator would otherwise have to guess: losses, names, times and shared files."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """The Unix socket for a proxy, whose place no other user can take on a standby."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -1,7 +1,5 @@
 """The pages that warn people and administrators before a recheck ends access."""
 
-from __future__ import annotations
-
 from tests.hub.actions.staff import ON, STAFF, kept_out, staffed
 from tests.portal.web import office, unformed, web  # noqa: F401
 

@@ -1,7 +1,5 @@
 """What the portal makes of a provider's answers to a refresh."""
 
-from __future__ import annotations
-
 from urllib.parse import parse_qs, urlsplit
 
 import pytest

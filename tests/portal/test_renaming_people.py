@@ -1,7 +1,5 @@
 """People are renamed and deleted, and a leaver comes back by neither."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

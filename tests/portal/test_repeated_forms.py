@@ -4,8 +4,6 @@ It has one effect, and a true answer. The forms come from the portal's list of r
 fails here until it has a scene.
 """
 
-from __future__ import annotations
-
 import re
 from urllib.parse import urlsplit
 

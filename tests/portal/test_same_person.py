@@ -1,7 +1,5 @@
 """Nobody gets a second identity, and a preview promises only what is then done."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

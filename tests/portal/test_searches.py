@@ -1,7 +1,5 @@
 """The help desk finds somebody by the words that it has heard, and their history by identity."""
 
-from __future__ import annotations
-
 from urllib.parse import urlencode
 
 import pytest

@@ -1,7 +1,5 @@
 """What the pages say about a leaver and their devices is true, also for a second administrator."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.portal.payroll_office import *  # noqa: F403

@@ -1,7 +1,5 @@
 """The checks on every request. Each test first shows that the request works without its fault."""
 
-from __future__ import annotations
-
 import json
 import re
 from http.cookies import SimpleCookie

@@ -1,7 +1,5 @@
 """What people and their devices do in tests of the portal."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from unittest.mock import AsyncMock
 

@@ -1,7 +1,5 @@
 """The portal's application in front of the real handlers of a simulated cluster."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """An in-memory disk for one Raft node: the log, term and vote that survive a crash."""
 
-from __future__ import annotations
-
 from attrs import define, field
 
 from nefia.raft.effects import Write

@@ -4,8 +4,6 @@ Nothing happens by itself. A test ticks, proposes and partitions, and `deliver` 
 message is left. Writes are durable at once, except on the nodes in `slow_disks`.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict, deque
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Sample messages and states of the Raft core."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from attrs import evolve

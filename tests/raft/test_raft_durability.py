@@ -1,7 +1,5 @@
 """No message is sent before the state that it depends on is durable (Raft paper, figure 2)."""
 
-from __future__ import annotations
-
 from attrs import define, field
 
 from nefia.raft.configuration import Configuration

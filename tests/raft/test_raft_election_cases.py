@@ -1,7 +1,5 @@
 """The rarer conditions under which a node campaigns, waits, or grants a pre-vote."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.api.remarks import causes

@@ -1,7 +1,5 @@
 """Elections. Sections 5.x are those of the Raft paper, the others those of the dissertation."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """A leader moves to the first term of a new epoch (`raft.timing`)."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

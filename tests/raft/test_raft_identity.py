@@ -1,7 +1,5 @@
 """A node id that returns with an empty log."""
 
-from __future__ import annotations
-
 from random import Random
 
 from attrs import evolve

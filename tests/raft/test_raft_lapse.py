@@ -1,7 +1,5 @@
 """Repeated heartbeats, resuming a term after a lapsed lease, and giving up."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

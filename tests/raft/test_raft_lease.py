@@ -1,7 +1,5 @@
 """The leader lease, which counts from when a heartbeat was sent (dissertation 6.4.1)."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """Compares the log with a naive list that keeps all entries."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Membership changes. Section numbers are those of the Raft dissertation."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

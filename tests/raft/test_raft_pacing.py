@@ -1,7 +1,5 @@
 """A leader sends entries at once to a majority, and to the other followers in batches."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.raft.leader_preference import Ability, Eligibility

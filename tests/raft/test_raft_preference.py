@@ -1,7 +1,5 @@
 """The choice of the preferred leader, over all states of a few nodes."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """The leader's record of a follower's progress, and its flow control."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """Majorities."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

@@ -1,7 +1,5 @@
 """A node with a corrupt log, and how the other members treat it (`raft.repair`)."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.base.errors import PeerUnreachable, WouldLoseQuorum

@@ -4,8 +4,6 @@ Figures and sections 5.3 and 5.4 on replication are those of the Raft paper. The
 snapshots and parallel writes are those of the dissertation.
 """
 
-from __future__ import annotations
-
 import pytest
 from attrs import evolve
 

@@ -1,7 +1,5 @@
 """A connected majority elects a leader however slow its disks are."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """A voter whose disk has stalled sustains the lease, but acknowledges nothing."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.raft.core import Raft

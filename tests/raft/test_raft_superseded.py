@@ -1,7 +1,5 @@
 """A leader that learns of a later term which it did not ask for."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

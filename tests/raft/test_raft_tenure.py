@@ -1,7 +1,5 @@
 """How long a new leader must wait before it runs services, as derived from its votes."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

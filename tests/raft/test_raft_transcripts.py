@@ -1,7 +1,5 @@
 """Replays the transcripts in fixtures/transcripts/, and tests their language."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

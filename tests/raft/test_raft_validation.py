@@ -1,7 +1,5 @@
 """A message that no honest node can send is refused and changes nothing."""
 
-from __future__ import annotations
-
 import pytest
 from attrs import evolve
 

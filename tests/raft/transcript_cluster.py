@@ -3,8 +3,6 @@
 The README in fixtures/transcripts explains the notation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import assert_never
 

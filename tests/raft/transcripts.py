@@ -5,8 +5,6 @@ language. `python -m tests.raft.transcripts --rewrite`, run from the project's r
 output. Check the resulting diff against the Raft paper.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Runs a stage's commands within its time limit, and judges how they ended."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

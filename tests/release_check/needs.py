@@ -1,7 +1,5 @@
 """What a stage needs of the machine, and how to install it."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

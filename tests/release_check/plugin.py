@@ -1,7 +1,5 @@
 """A pytest plugin for stages. It adds `--shard`, and a run that skips a test does not pass."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

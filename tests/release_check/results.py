@@ -1,7 +1,5 @@
 """The results of one version's checks. Each is one line: commit, stage, outcome and minutes."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ The exit status is 0 only if each of them has passed. The results and the logs a
 .nox/release-check/, in a directory for each version of nefia.
 """
 
-from __future__ import annotations
-
 import argparse
 import ast
 import fcntl

@@ -1,7 +1,5 @@
 """Which stages a name stands for, and which of them are the gate of a release."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from tests.release_check.stage import FORMS, NORMAL, Stage

@@ -1,7 +1,5 @@
 """A stage is a few commands, which come in three lengths."""
 
-from __future__ import annotations
-
 import re
 import shlex
 

@@ -1,7 +1,5 @@
 """All stages. `selection.GATE` names those of a release, and `--list` says what each shows."""
 
-from __future__ import annotations
-
 from tests.kernel.session import SESSION
 from tests.release_check.needs import (
     AS_ROOT,

@@ -1,7 +1,5 @@
 """Stops a migration at one of its steps."""
 
-from __future__ import annotations
-
 import os
 from contextlib import ExitStack, contextmanager
 from itertools import count

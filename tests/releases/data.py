@@ -1,7 +1,5 @@
 """Reads the fixtures of a release, and checks today's code against what that release answered."""
 
-from __future__ import annotations
-
 import json
 import re
 import tarfile

@@ -1,7 +1,5 @@
 """A release's hub of one node: its files, its backup, and what it said about its peers."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """A release, installed from git history into a virtual environment of its own."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tempfile

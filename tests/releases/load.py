@@ -1,7 +1,5 @@
 """A producer and worker that keep a cluster busy while its nodes come and go."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter

@@ -3,8 +3,6 @@
 The release's own daemons write them. fixtures/releases/README.md describes the files.
 """
 
-from __future__ import annotations
-
 import json
 import lzma
 import subprocess

@@ -3,8 +3,6 @@
 The trial of upgrades first runs each under its release, which proves that it worked.
 """
 
-from __future__ import annotations
-
 import json
 import re
 

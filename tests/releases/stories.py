@@ -6,8 +6,6 @@ the encoded records of the state after it, or nil. A number in place of the payl
 configuration entry that puts this feature level in force.
 """
 
-from __future__ import annotations
-
 import sys
 from base64 import b64encode
 from functools import partial

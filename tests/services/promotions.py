@@ -1,7 +1,5 @@
 """A hook that promotes a machine, and a guard that ends without undoing it."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import AsyncIterator

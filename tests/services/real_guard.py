@@ -1,7 +1,5 @@
 """Tenures under a real guard process."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

@@ -3,8 +3,6 @@
 python -m tests.services.stub_daemon STATE_DIR LEASE_SECONDS SCRIPT
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

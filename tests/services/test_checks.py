@@ -1,7 +1,5 @@
 """Built-in checks against servers on loopback, the key `ready`, and the threshold of `can_run`."""
 
-from __future__ import annotations
-
 import ssl
 from functools import partial
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A real guard and real checks run a command with `directory`, `env_file` and `stop_signal`."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.base.clock import TrioNodeClock

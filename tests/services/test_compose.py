@@ -1,7 +1,5 @@
 """How containers are judged, and which a node stops. tests/trials/compose has real Docker."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

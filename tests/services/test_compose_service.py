@@ -1,7 +1,5 @@
 """What the daemon says of a project that starts or fails. tests/trials/compose has real Docker."""
 
-from __future__ import annotations
-
 import subprocess
 from types import SimpleNamespace
 from unittest.mock import AsyncMock

@@ -1,7 +1,5 @@
 """Who has the last word in a conflict over a virtual IP, and when its warning ends."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """The tokens and the digests of real directories."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

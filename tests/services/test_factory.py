@@ -1,7 +1,5 @@
 """Tunnels that are up on a standby are reported."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

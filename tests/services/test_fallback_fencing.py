@@ -1,7 +1,5 @@
 """The fencing that a daemon does itself when its guard has died."""
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 from typing import NoReturn

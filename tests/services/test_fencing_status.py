@@ -1,7 +1,5 @@
 """The status of the mechanisms that fence a service, and of the guard's sandbox."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

@@ -1,7 +1,5 @@
 """The daemon's client of real guards: finding, starting, losing and replacing them."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """A daemon kills a frozen guard, but no healthy one after its own pause, and no other process."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

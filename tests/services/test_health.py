@@ -1,7 +1,5 @@
 """Misbehaving checks under a real helper, a misbehaving helper, and the kernel's link states."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

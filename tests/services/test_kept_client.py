@@ -1,7 +1,5 @@
 """The daemon's client of a real guard, while that keeps a service after a lapse."""
 
-from __future__ import annotations
-
 import math
 import os
 import signal

@@ -1,7 +1,5 @@
 """How a service's output is collected from the members' guards and journals."""
 
-from __future__ import annotations
-
 import json
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """No value of `env` gets from a real command's output into the daemon's errors and results."""
 
-from __future__ import annotations
-
 import json
 import os
 import pwd

@@ -1,7 +1,5 @@
 """`on_demote` follows `on_promote` whatever dies in between, with real guards."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

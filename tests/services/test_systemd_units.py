@@ -1,7 +1,5 @@
 """`kind: systemd` as far as it needs no systemd. tests/trials/units/ tries it with one."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

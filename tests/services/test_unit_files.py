@@ -1,7 +1,5 @@
 """What a reload does when a service's `files` change, or when a unit leaves the services."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 

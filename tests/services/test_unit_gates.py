@@ -1,8 +1,6 @@
 """Whenever a daemon dies, the next one brings systemd into line. tests/trials/units/ has a real
 systemd."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 from random import Random

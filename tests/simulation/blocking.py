@@ -5,8 +5,6 @@ use a socket, it hands the wait to the task that has started it. So a run stays 
 simulated time passes only while the code waits.
 """
 
-from __future__ import annotations
-
 import math
 import ssl
 import threading

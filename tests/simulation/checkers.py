@@ -7,11 +7,8 @@
 * `voters` holds (node id, instance) of every voter in any configuration.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import inf
-from typing import TYPE_CHECKING
 
 from attrs import define, field, frozen
 
@@ -40,11 +37,8 @@ from nefia.raft.quorum import agreed_value, majority
 from tests.simulation.resumptions import Leadership, check_resumption
 from tests.simulation.tenures import Promises, Tenures
 from tests.simulation.violation import Violation, require
-
-if TYPE_CHECKING:
-    from tests.simulation.core_node import SimulatedNode
-    from tests.simulation.core_simulator import Simulator
-
+lazy from tests.simulation.core_node import SimulatedNode
+lazy from tests.simulation.core_simulator import Simulator
 
 ROUNDING_SECONDS = 1e-6
 

@@ -4,8 +4,6 @@ Each worker has the real `HeldTasks` and real connections. Only its threads are 
 Most tasks are very short, some are slow, and a few kill every worker that runs them.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from dataclasses import dataclass
 from functools import partial

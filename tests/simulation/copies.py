@@ -5,8 +5,6 @@ itself, readable in a log, or a sound snapshot that covers it. Only a fault may 
 copy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from random import Random

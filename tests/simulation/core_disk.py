@@ -1,7 +1,5 @@
 """One node's disk in the core simulator, with the corruption that it can suffer."""
 
-from __future__ import annotations
-
 from random import Random
 
 from attrs import define, evolve, field, frozen

@@ -1,11 +1,8 @@
 """The core simulator's network. It loses, delays, reorders and duplicates messages, and can be
 partitioned in one direction."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from nefia.net.bypass import DATAGRAM_MESSAGES
 from nefia.raft.messages import (
@@ -17,9 +14,7 @@ from nefia.raft.messages import (
     PreVoteReply,
     VoteReply,
 )
-
-if TYPE_CHECKING:
-    from tests.simulation.core_simulator import Simulator
+lazy from tests.simulation.core_simulator import Simulator
 
 REMEMBERED_MESSAGES = 500
 """How many messages are kept to be replayed later."""

@@ -1,10 +1,7 @@
 """One simulated process: a `Raft`, its clock, its disk, and the driver that performs effects."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
-from typing import TYPE_CHECKING
 from zlib import crc32
 
 from nefia.base.errors import NefiaError
@@ -25,10 +22,7 @@ from nefia.raft.leader_preference import Ability, Eligibility
 from nefia.raft.messages import Message
 from nefia.raft.validation import ProtocolViolation
 from tests.simulation.core_disk import SimulatedDisk, StateSnapshot
-
-if TYPE_CHECKING:
-    from tests.simulation.core_simulator import Simulator
-
+lazy from tests.simulation.core_simulator import Simulator
 
 CLOCK_RATES = (0.99, 1.01)
 """Most clocks run at one of these limits, since only those need the whole margin."""

@@ -5,8 +5,6 @@ cluster mostly does nothing. Some seeds also have a profile, which combines even
 coincide by chance.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from random import Random

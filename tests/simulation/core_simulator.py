@@ -10,8 +10,6 @@ A run has three phases:
 `run.py` has the command line.
 """
 
-from __future__ import annotations
-
 import hashlib
 import heapq
 import itertools

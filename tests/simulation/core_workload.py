@@ -1,10 +1,7 @@
 """Clients and an operator for the core simulator: commands, reads, members, transfers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from attrs import evolve
 
@@ -13,10 +10,8 @@ from nefia.base.errors import NefiaError
 from nefia.raft.configuration import Configuration, Member
 from nefia.raft.timing import first_of_next_epoch
 from tests.simulation.checkers import require
-
-if TYPE_CHECKING:
-    from tests.simulation.core_node import SimulatedNode
-    from tests.simulation.core_simulator import Simulator
+lazy from tests.simulation.core_node import SimulatedNode
+lazy from tests.simulation.core_simulator import Simulator
 
 CHANGES = ("add", "add", "add learner", "remove", "remove leader", "two learners", "move")
 

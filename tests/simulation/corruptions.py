@@ -8,8 +8,6 @@ nodes must end with all acknowledged tasks. Otherwise `why` must point to `recov
 `python -m tests.simulation.corruptions --seeds 1000`
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections import Counter

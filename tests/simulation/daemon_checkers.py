@@ -3,10 +3,7 @@
 The checker records the entry that was applied at each index, and the state's digest after it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from attrs import define
 
@@ -17,9 +14,7 @@ from tests.node.cluster import Process, overlapping
 from tests.node.service_stubs import Lives
 from tests.simulation.checkers import require
 from tests.simulation.daemon_journal import Journal
-
-if TYPE_CHECKING:
-    from tests.node.cluster import Leadership
+lazy from tests.node.cluster import Leadership
 
 LEASE_MARGIN = 1.03
 """Allows for a lease that is measured on a slower clock."""

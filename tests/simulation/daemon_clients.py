@@ -4,8 +4,6 @@ A client that does not learn an outcome retries on any node, with the same reque
 use no request ids, and go on without retrying.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any

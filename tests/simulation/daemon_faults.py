@@ -1,7 +1,5 @@
 """The faults of the daemon simulator, and how each ends."""
 
-from __future__ import annotations
-
 import copy
 import math
 from collections.abc import Callable

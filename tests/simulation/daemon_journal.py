@@ -4,8 +4,6 @@ It also replaces nefia's remaining sources of nondeterminism besides the clock, 
 the logger, random ids and the wall clock.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import Counter
 from collections.abc import Iterator, MutableMapping

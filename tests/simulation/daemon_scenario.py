@@ -1,7 +1,5 @@
 """Draws a daemon simulation's parameters from its seed. See `core_scenario`."""
 
-from __future__ import annotations
-
 from random import Random
 
 from attrs import frozen

@@ -5,8 +5,6 @@ connected majority is healed while the rest stays broken; then all faults end. F
 history is checked for linearizability. `run.py` has the command line.
 """
 
-from __future__ import annotations
-
 import time
 import traceback
 from collections.abc import Hashable

@@ -5,8 +5,6 @@ a seed with workers, `check_leases` judges the queue instead: every lease outlas
 worker gives a task back, so a task that a worker has read must stay that worker's.
 """
 
-from __future__ import annotations
-
 from itertools import count
 from random import Random
 

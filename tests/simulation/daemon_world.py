@@ -1,7 +1,5 @@
 """A simulated cluster of real nodes, on which `daemon_faults` and `daemon_clients` act."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import AbstractContextManager

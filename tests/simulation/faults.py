@@ -1,16 +1,11 @@
 """The faults of the core simulator, and how each ends."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING
 
 from nefia.raft.configuration import Configuration
-
-if TYPE_CHECKING:
-    from tests.simulation.core_network import Pair
-    from tests.simulation.core_node import SimulatedNode
-    from tests.simulation.core_simulator import Simulator
+lazy from tests.simulation.core_network import Pair
+lazy from tests.simulation.core_node import SimulatedNode
+lazy from tests.simulation.core_simulator import Simulator
 
 FOREVER_SECONDS = 1e9
 

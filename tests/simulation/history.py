@@ -7,8 +7,6 @@ outcome is unknown, `return` and `result` are null: the operation may take effec
 its call, or never. The client continues regardless, so its operations can then overlap.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping

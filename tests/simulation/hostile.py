@@ -5,8 +5,6 @@ committed entries are not checked. No other node may crash, and once the liar is
 must elect a leader, commit and follow it.
 """
 
-from __future__ import annotations
-
 import time
 from random import Random
 from typing import Any

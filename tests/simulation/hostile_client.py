@@ -4,8 +4,6 @@ Clients may change the state as they like, so its contents are not checked. No n
 once the clients are gone all nodes must make progress and hold the same state.
 """
 
-from __future__ import annotations
-
 import json
 from collections import deque
 from random import Random

@@ -4,8 +4,6 @@ The committed entries are not checked. No other node may exit, except to reload 
 liar is gone, the others must elect a leader, commit and follow it.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from random import Random

@@ -1,7 +1,5 @@
 """Divides seeds among the simulators, and runs or replays a single seed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path

@@ -9,8 +9,6 @@ after later writes, and they repeat a write of unknown outcome under its id. In 
 begin at the previous feature level, and are upgraded one by one.
 """
 
-from __future__ import annotations
-
 from copy import deepcopy
 from functools import partial
 from itertools import count

@@ -4,8 +4,6 @@ No two requests of a history may put the same value. Besides the store's actions
 operation `SERVICE_START` whenever a client takes the term of a running service.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 from attrs import evolve, field, frozen

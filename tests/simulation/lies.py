@@ -1,7 +1,5 @@
 """Forges well-formed messages with arbitrary numbers, for a member that lies."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -15,8 +15,6 @@ again. Three rules keep the search small without losing a valid order:
    operation. Any order that has it earlier can have it right before the first one it affects.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
 from typing import Protocol, Self, TypeAlias
 

@@ -16,8 +16,6 @@ A failure of `app` never moves it where it cannot run.
 For some seeds its check has a weight, and is only a preference that must not hold it back.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress

@@ -8,8 +8,6 @@ A history must hold the operations of all clients. The queue's ids and tokens ar
 and a change that was applied twice leaves a gap that no order explains.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Self, TypeAlias
 

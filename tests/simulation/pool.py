@@ -1,7 +1,5 @@
 """A pool of worker processes in which a job that hangs or dies affects no other job."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress

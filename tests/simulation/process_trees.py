@@ -1,7 +1,5 @@
 """Workers that are trees of simulated processes, which the guard's real `StopRelay` signals."""
 
-from __future__ import annotations
-
 from enum import Enum
 from itertools import count
 from random import Random

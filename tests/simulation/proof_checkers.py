@@ -3,8 +3,6 @@
 Two nodes run the services at once only if several faults meet. Any one of them can break a step.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 import trio

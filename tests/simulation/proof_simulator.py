@@ -8,8 +8,6 @@ nodes must never run the services at once, and `proof_checkers` checks the reaso
     python -m tests.simulation.proof_simulator SEED     # prints the seed's events
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from contextlib import suppress

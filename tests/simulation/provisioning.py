@@ -6,8 +6,6 @@ have ended, the members must agree on the newest push and the newest CA without 
 take one more push. Last, they must come back from an episode of `wrong_clocks`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import tempfile

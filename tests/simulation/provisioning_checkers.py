@@ -1,7 +1,5 @@
 """The safety properties of pushes, certificates and invitations, checked as things happen."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager

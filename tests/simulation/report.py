@@ -1,7 +1,5 @@
 """The results of seeds, and the table that summarizes a run."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 

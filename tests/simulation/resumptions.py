@@ -1,7 +1,5 @@
 """Checks that a leader which resumes its term after a lapse continues where it stopped."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from attrs import frozen

@@ -13,8 +13,6 @@ A seed with a violation prints the command that replays it. `--seed S --transcri
 for each event of that seed.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -1,7 +1,5 @@
 """Plays a test's script on the provisioning simulator's cluster, without random faults."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Runs the real `nefia` command against a simulated cluster."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

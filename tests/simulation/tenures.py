@@ -11,10 +11,7 @@ before it sustains it, its votes state all that it has sustained, and a leader's
 earlier tenure.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
-from typing import TYPE_CHECKING
 
 from attrs import define
 
@@ -32,9 +29,7 @@ from nefia.raft.messages import (
 )
 from nefia.raft.timing import left_ms
 from tests.simulation.violation import Violation, require
-
-if TYPE_CHECKING:
-    from tests.simulation.core_node import SimulatedNode
+lazy from tests.simulation.core_node import SimulatedNode
 
 
 @define

@@ -1,7 +1,5 @@
 """Runs a few seeds of the availability oracle, and shows that it notices each broken promise."""
 
-from __future__ import annotations
-
 from itertools import pairwise, permutations
 from unittest.mock import patch
 

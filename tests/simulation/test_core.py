@@ -1,7 +1,5 @@
 """Runs a few seeds of `python -m tests.simulation.run`, and checks that they are deterministic."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.simulation.core_simulator import simulate

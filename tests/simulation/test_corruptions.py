@@ -1,7 +1,5 @@
 """Runs a few seeds of `python -m tests.simulation.corruptions`."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Runs a few seeds of the daemon simulator, and checks that they are deterministic."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from itertools import count, islice

@@ -1,7 +1,5 @@
 """Runs a few seeds of `python -m tests.simulation.run --kind hostile --seconds 10`."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

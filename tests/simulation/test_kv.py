@@ -1,7 +1,5 @@
 """The store's model on histories that are legal and some that are not, and a few whole seeds."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

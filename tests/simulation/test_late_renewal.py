@@ -1,7 +1,5 @@
 """Each condition for the renewal of an expired member. `renewal_mutants` removes them in turn."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The checker and its models: histories that are legal, and some that are not."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.simulation.history import Json, Operation, Recorder, from_lines, to_lines

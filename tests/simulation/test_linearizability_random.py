@@ -4,8 +4,6 @@ Replication is ideal: each action takes effect atomically. The intervals in whic
 overlap, and some answers are lost.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping
 from random import Random

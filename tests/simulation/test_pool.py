@@ -1,7 +1,5 @@
 """The worker pool, with jobs that finish, hang or die, and workers that cannot start."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator

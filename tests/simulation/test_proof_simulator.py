@@ -1,7 +1,5 @@
 """A few seeds of the simulation of failover by proof. Its mutants run more."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """Runs a few seeds of the daemon simulator with pushes, certificates and invitations."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """The simulators' command line: the seeds that it runs, the files that it writes, and its table."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from pathlib import Path

@@ -3,8 +3,6 @@
 `test_late_renewal` has the conditions under which an expired member is refused.
 """
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -5,8 +5,6 @@ certificates and two scripts. Writes there survive a crash, but a daemon may die
 before any rename.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import os

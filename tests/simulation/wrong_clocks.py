@@ -1,7 +1,5 @@
 """Wall clocks that leap by hours or by over a year, and what the members must make of that."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from datetime import timedelta
 from random import Random

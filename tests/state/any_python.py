@@ -1,7 +1,5 @@
 """Random commands with text from all of Unicode, and what this Python makes of them."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from ipaddress import IPv6Address
 from random import Random

@@ -1,7 +1,5 @@
 """A state machine with sessions and tasks in each of their states."""
 
-from __future__ import annotations
-
 from nefia.state import commands
 from nefia.state.commands import AckTask, CancelTask
 from tests.state.state_driver import Driver

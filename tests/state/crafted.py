@@ -4,8 +4,6 @@ Each has one defect. Its name says what would happen on every node at the next c
 answer if the snapshot were accepted.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """A state that keeps its dead tasks, and tasks that die or succeed in it."""
 
-from __future__ import annotations
-
 from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.raft.configuration import Configuration, Member
 from nefia.state import commands as c

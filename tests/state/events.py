@@ -1,7 +1,5 @@
 """Commands that add a Reactor's events."""
 
-from __future__ import annotations
-
 from itertools import count
 
 from nefia.state import commands as c

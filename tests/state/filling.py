@@ -1,7 +1,5 @@
 """Fills a state up to its memory limit."""
 
-from __future__ import annotations
-
 from itertools import count
 
 from nefia.state import commands as c

@@ -1,7 +1,5 @@
 """The steps of a restore as older releases have made them. Their entries still have to apply."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from nefia.state import restore

@@ -1,7 +1,5 @@
 """Commands that add, change and remove a tunnel's peers."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from typing import Any
 

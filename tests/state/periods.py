@@ -1,7 +1,5 @@
 """Pushes a schedule's periods, finishes their tasks, and copies the state by a snapshot."""
 
-from __future__ import annotations
-
 from nefia.state import commands as c
 from tests.state.filling import reloaded
 from tests.state.state_driver import DAY_MS, Driver

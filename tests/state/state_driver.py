@@ -1,7 +1,5 @@
 """Drives a `Machine` as a leader would, with consecutive entries and a time that the test sets."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from attrs import define, field

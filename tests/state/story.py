@@ -3,8 +3,6 @@
 The changes come in runs, as under load: many pushes in a row, or many workers' answers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from random import Random
 

@@ -1,7 +1,5 @@
 """The replicated access rules of tunnels."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """An embedded state machine: its inputs, its failures, and the state that nefia keeps for it."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.base.errors import MachineFailed, OtherMachine, Refused

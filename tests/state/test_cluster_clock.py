@@ -1,7 +1,5 @@
 """Cluster time outside the state."""
 
-from __future__ import annotations
-
 from nefia.state.cluster.clock import ClusterClock
 
 

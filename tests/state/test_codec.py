@@ -4,8 +4,6 @@
 for a deliberate change of a format.
 """
 
-from __future__ import annotations
-
 import tracemalloc
 from random import Random
 from typing import Any, get_args

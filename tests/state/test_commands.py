@@ -1,7 +1,5 @@
 """Commands that are refused before they are proposed."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """A dead task stays until its work is done, or until an operator has dealt with it."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,8 +1,6 @@
 """Request ids. Repeating one within an hour of cluster time returns the first outcome and changes
 nothing, even after a leader change or a snapshot."""
 
-from __future__ import annotations
-
 from io import BytesIO
 from itertools import permutations
 

@@ -1,7 +1,5 @@
 """No short command makes the state do unbounded work or hold unbounded memory."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

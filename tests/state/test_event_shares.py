@@ -1,8 +1,6 @@
 """The Reactor's part of the state: dropped payloads, the senders' shares, and the reserve for the
 cluster's own events."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

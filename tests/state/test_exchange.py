@@ -1,7 +1,5 @@
 """A worker's reports and its next claim in one command, and the tasks that it may claim ahead."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.state import commands as c

@@ -1,7 +1,5 @@
 """Each kind of record counts at least one and a half times what Python allocates for it."""
 
-from __future__ import annotations
-
 import gc
 import tracemalloc
 from base64 import b64encode

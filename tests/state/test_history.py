@@ -1,7 +1,5 @@
 """The event history is derived from the log, bounded, and equal on all nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import pytest

@@ -1,7 +1,5 @@
 """The key-value store: versions, fencing by the term, limits, snapshots and restores."""
 
-from __future__ import annotations
-
 from random import Random
 
 import msgspec

@@ -1,7 +1,5 @@
 """Accepted work can finish, however much its first tasks have printed."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The state machine as a whole: time, digest, snapshots, and that `apply` accepts any command."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

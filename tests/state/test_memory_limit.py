@@ -1,7 +1,5 @@
 """The state limit: admission, the reserves, and equal accounting on all nodes."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

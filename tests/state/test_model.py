@@ -4,8 +4,6 @@ The model keeps plain lists, scans everything each time and removes expired reco
 no lost tokens, sort orders, indexes, pages or bounds.
 """
 
-from __future__ import annotations
-
 from typing import TypeAlias
 
 import pytest

@@ -1,7 +1,5 @@
 """Feature level 4 for tunnel peers: profiles, defaults, rotation and the reuse of addresses."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The tasks of a schedule's periods: how long their keys last, and `only_newest`."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.base.errors import DataDamaged, NotFound

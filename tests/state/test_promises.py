@@ -3,8 +3,6 @@
 A second machine applies the same entries, and is often replaced by its own snapshot.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import count
 from random import Random

@@ -1,7 +1,5 @@
 """The task queue: order, leases, tokens, retries, keys, retention, lists."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

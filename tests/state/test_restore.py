@@ -1,7 +1,5 @@
 """Restoring a snapshot: ordered, atomic, and identical on every node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -1,7 +1,5 @@
 """The task queue: keys, the retention of finished tasks, and statistics."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.state.commands import (

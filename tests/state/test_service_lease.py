@@ -1,7 +1,5 @@
 """The record of who runs the services, and the values that services store."""
 
-from __future__ import annotations
-
 from nefia.raft.timing import first_of_next_epoch
 from nefia.state.cluster.placement import DRAINED, YES
 from nefia.state.commands import AcquireTenure, PledgeTenure, ReleaseTenure, Remember

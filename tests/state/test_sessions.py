@@ -1,7 +1,5 @@
 """Sessions: lifetimes, shortened ids, lists."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

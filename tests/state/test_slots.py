@@ -1,7 +1,5 @@
 """The slots of the store's writers: each keeps one answer, and refuses a lower counter."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Tunnel peers: each address is assigned once, and a removed peer stays removed."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -4,8 +4,6 @@
 which only a deliberate change of the state machine calls for: nodes of two versions would differ.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from itertools import islice
 

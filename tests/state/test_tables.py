@@ -1,7 +1,5 @@
 """The state's containers: sets of numbers, records by number, and persistent maps."""
 
-from __future__ import annotations
-
 import pytest
 from attrs import frozen
 from hypothesis import given

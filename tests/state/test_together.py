@@ -1,7 +1,5 @@
 """Several steps are taken as one: a refusal of any leaves the state as it was."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 from random import Random
 

@@ -1,7 +1,5 @@
 """The event that watchers receive for each change."""
 
-from __future__ import annotations
-
 from nefia.state.commands import (
     AckTask,
     AdvanceTime,

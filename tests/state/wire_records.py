@@ -1,7 +1,5 @@
 """One example, or a few, of every record of the state, for the fixtures of its encodings."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nefia.state.records import (

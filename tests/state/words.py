@@ -1,7 +1,5 @@
 """An application state machine for tests. It keeps a list of words, and fails on request."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from nefia.base.errors import Refused

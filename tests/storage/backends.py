@@ -1,7 +1,5 @@
 """The two implementations of a `LogStore`, behind one interface."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 from typing import TypeAlias

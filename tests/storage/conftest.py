@@ -1,7 +1,5 @@
 """Fixtures for all tests of the storage."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.storage import files

@@ -4,8 +4,6 @@ For a long run, use `python -m tests.storage.corruption --flips 20000 --seed 7`.
 runs a sample.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import shutil

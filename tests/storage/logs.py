@@ -1,7 +1,5 @@
 """Creates and inspects logs on disk."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,10 +1,7 @@
 """A `SnapshotStore` for simulation, on the same in-memory disk as the log."""
 
-from __future__ import annotations
-
 from io import BytesIO
 from random import Random
-from typing import TYPE_CHECKING
 
 from nefia.base.errors import DataDamaged, out_of_memory
 from nefia.storage.files import undecodable
@@ -19,9 +16,7 @@ from nefia.storage.snapshot.format import (
     read_records,
 )
 from nefia.storage.snapshot.interface import Build
-
-if TYPE_CHECKING:
-    from tests.storage.memory_store import MemoryStore
+lazy from tests.storage.memory_store import MemoryStore
 
 
 def is_sound(info: SnapshotInfo, data: bytes) -> bool:

@@ -5,8 +5,6 @@ runs in the event loop and on the node's own clock, because a mock clock takes a
 a thread to be idle.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence

@@ -1,7 +1,5 @@
 """Checks that an error tells the operator what is wrong, where, and what to do."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

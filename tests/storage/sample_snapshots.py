@@ -1,7 +1,5 @@
 """Sample snapshots, written as a node writes them, from made-up records."""
 
-from __future__ import annotations
-
 from nefia.raft.configuration import Configuration, Member
 from nefia.raft.entries import SnapshotMeta
 from nefia.state.records import Counters, Record, Task, TaskState

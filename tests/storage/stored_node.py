@@ -1,7 +1,5 @@
 """A node's log and snapshots on disk, and ways to damage them."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from random import Random

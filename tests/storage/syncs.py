@@ -4,8 +4,6 @@ The tests with crashes run on a real file system, whose cache still has every na
 they cannot notice that the sync of a directory is missing.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

@@ -3,8 +3,6 @@
 The file is never written again.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.state.commands import AckTask, AddTunnelPeer, ApplicationCommand, RecordEvent, Remember

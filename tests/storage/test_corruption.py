@@ -1,7 +1,5 @@
 """A sample of the cases in `corruption`. Each is diagnosed correctly."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """The thread that appends to the log, and the store that uses it."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

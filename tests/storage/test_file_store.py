@@ -1,7 +1,5 @@
 """Behaviour that only the real store has: files, processes, threads and corruption."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

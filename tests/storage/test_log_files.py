@@ -1,7 +1,5 @@
 """The log after power cuts and disk failures, and the files that it keeps."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Which writes may be quick appends, and what a write to a corrupt log must keep."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Iterator
 from contextlib import closing

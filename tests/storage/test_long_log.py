@@ -1,7 +1,5 @@
 """A log may be as large as the state, so opening and reading it take memory for only a part."""
 
-from __future__ import annotations
-
 import os
 import tracemalloc
 

@@ -1,7 +1,5 @@
 """The faults of the simulated disk."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

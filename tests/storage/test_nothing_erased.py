@@ -1,7 +1,5 @@
 """Only a checksum can mark data as corrupt, and such data is kept and can be used again."""
 
-from __future__ import annotations
-
 import errno
 import itertools
 import os

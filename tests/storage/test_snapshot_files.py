@@ -1,7 +1,5 @@
 """Snapshot files with a crash at every step, and with every kind of corruption."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Awaitable, Callable, Iterator

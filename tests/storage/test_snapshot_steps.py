@@ -1,7 +1,5 @@
 """A write is atomic: a failure between its steps leaves the disk as it was."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The contract of `LogStore`, for the real store and the one in memory."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from random import Random

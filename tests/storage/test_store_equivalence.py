@@ -1,7 +1,5 @@
 """The real store and the in-memory one behave the same, even with corruption."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from random import Random

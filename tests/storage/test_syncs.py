@@ -1,7 +1,5 @@
 """When a store returns from a change, every name and every byte of it has been synced."""
 
-from __future__ import annotations
-
 import shutil
 from random import Random
 

@@ -1,7 +1,5 @@
 """Random writes to a log."""
 
-from __future__ import annotations
-
 from random import Random
 
 from nefia.raft.effects import Write

@@ -2,8 +2,6 @@
 run.
 """
 
-from __future__ import annotations
-
 import ssl
 import tomllib
 from datetime import UTC, datetime, timedelta

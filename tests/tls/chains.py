@@ -1,7 +1,5 @@
 """Certificate chains with valid dates, and varied purposes, keys and signatures."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from functools import cache, partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Creating and reading certificates, and the requirements on a node's own files."""
 
-from __future__ import annotations
-
 import os
 import re
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Invitation tokens and their proofs."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any
 

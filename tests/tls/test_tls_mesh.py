@@ -1,7 +1,5 @@
 """Meshes over TLS on real sockets: node identities, and replacing certificates while running."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Callable
 from pathlib import Path

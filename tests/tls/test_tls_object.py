@@ -1,7 +1,5 @@
 """The pyOpenSSL adapter: Trio's own stream checks, and the required TLS behaviour."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Callable
 from contextlib import suppress

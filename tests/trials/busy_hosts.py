@@ -6,8 +6,6 @@
 The neighbour has no key for the hub. It is the administrator of each machine's own `wg0`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Fixtures for the trials on Debian machines."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Iterator

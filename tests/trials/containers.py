@@ -3,8 +3,6 @@
 Options are added to the page's commands only so that `nefia setup` uses pebble as its CA.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The steps of docs/start/containers.md that need real Docker, and other work for its machines."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

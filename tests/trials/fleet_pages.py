@@ -1,7 +1,5 @@
 """The cluster of docs/start/fleet.md on Debian machines, and the faults of its leader."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path

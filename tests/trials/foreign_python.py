@@ -1,7 +1,5 @@
 """Runs tests whose processes are of another architecture. pytest itself stays on this Python."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -5,8 +5,6 @@ machine runs Debian's dockerd, which makes its own rules. The container is a sta
 namespace on Docker's bridge.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 from contextlib import ExitStack

@@ -3,8 +3,6 @@
 Whatever differs has to be listed in docs/reference/host-changes.md.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -1,7 +1,5 @@
 """The connections that a company's laptop has open to the office's server during a failover."""
 
-from __future__ import annotations
-
 import re
 import socket
 import time

@@ -1,7 +1,5 @@
 """Debian's LemonLDAP::NG as a company's provider, and nginx in front of it or of a portal."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

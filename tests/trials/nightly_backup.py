@@ -1,7 +1,5 @@
 """The recipe of docs/operate/nightly-backup.md, with OpenSSH, for the trials that follow it."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Floods a cluster's ports, and judges whether the cluster has withstood that."""
 
-from __future__ import annotations
-
 import json
 import selectors
 import socket

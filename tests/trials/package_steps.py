@@ -1,7 +1,5 @@
 """What an operator does with the Debian package."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

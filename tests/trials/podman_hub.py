@@ -1,7 +1,5 @@
 """The steps of docs/start/containers.md that differ with Podman."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ Playwright and the reader of QR codes are imported on use, since the landing che
 trials without them.
 """
 
-from __future__ import annotations
-
 import io
 import shlex
 import shutil
@@ -13,10 +11,11 @@ from base64 import b64encode
 from contextlib import ExitStack
 from hashlib import sha256
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
+lazy from playwright.sync_api import Locator, Page
 
 from nefia.tls.keystore import TlsFiles
 from nefia.tls.openssl import serialization, x509
@@ -26,9 +25,6 @@ from tests.lab.tunnels import needs_wireguard
 from tests.opened import Opened
 from tests.trials.portal_company import ISSUER, NAME, PROVIDER, PortalCompany, link_in
 from tests.waiting import LIMIT_SECONDS, until
-
-if TYPE_CHECKING:
-    from playwright.sync_api import Locator, Page
 
 needs_playwright = pytest.mark.skipif(not find_spec("playwright"), reason="needs playwright")
 needs_browser = [needs_wireguard, needs("chromium"), needs_playwright]

@@ -7,8 +7,6 @@
 The server has no route into the tunnel, and the phone none to the server but the tunnel.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

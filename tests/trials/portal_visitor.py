@@ -1,7 +1,5 @@
 """A visitor of a company's portal who needs no Chromium."""
 
-from __future__ import annotations
-
 import re
 import ssl
 from urllib.parse import urljoin

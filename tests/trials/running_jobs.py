@@ -1,7 +1,5 @@
 """Real daemons whose worker has a running job, and a switchover that waits for it."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

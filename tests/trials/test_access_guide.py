@@ -1,7 +1,5 @@
 """Follows docs/guides/access-rules.md on a hub from `nefia setup`, with a laptop's real packets."""
 
-from __future__ import annotations
-
 import shutil
 
 from tests.lab.first_hub import preset_timeouts

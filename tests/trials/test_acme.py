@@ -1,7 +1,5 @@
 """The portal's certificate by ACME, on three real nodes and against pebble."""
 
-from __future__ import annotations
-
 import re
 import socket
 import ssl

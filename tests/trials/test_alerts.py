@@ -5,8 +5,6 @@ The chat and the heartbeat's monitor are the mocks of `tests.alerts.servers`. Al
 are on one ext4, so that a freeze stalls their whole disks. It also runs pebble, tinyproxy and sshd.
 """
 
-from __future__ import annotations
-
 import shutil
 import time
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ qemu translates the system calls of the package's Python for this machine's kern
 nftables, so no fence in the kernel runs.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

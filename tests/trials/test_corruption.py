@@ -1,7 +1,5 @@
 """Real daemons with corrupt disks or too little memory lose nothing that survived on any disk."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from collections import Counter

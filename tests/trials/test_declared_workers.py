@@ -4,8 +4,6 @@ That service is Celery with `finishes_jobs: true`, or a database that has no suc
 a command, and as a unit under a real systemd.
 """
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """Under load, neither a corrupt log nor the death of all daemons loses an acknowledged change."""
 
-from __future__ import annotations
-
 import time
 from contextlib import ExitStack, suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Random disturbances, one at a time, of three hubs that take two changes a second."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Iterator

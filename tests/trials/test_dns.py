@@ -1,7 +1,5 @@
 """From `nefia setup` to a laptop that finds its way by names, installed and under Docker."""
 
-from __future__ import annotations
-
 import re
 from functools import partial
 from pathlib import Path

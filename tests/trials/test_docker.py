@@ -1,7 +1,5 @@
 """Follows docs/start/containers.md on three machines with real Docker, and no registry."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import sqlite3

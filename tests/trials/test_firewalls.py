@@ -7,8 +7,6 @@ and moved. After each step, the client must reach the server by TCP over IPv4 an
 Then an access rule must leave only that port open, also after a reload and a failover.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import sys

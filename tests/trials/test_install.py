@@ -4,8 +4,6 @@ It needs root and a package index. Each installation has a mount namespace of it
 directories that the manual writes to are overlays, so the machine stays as it is.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

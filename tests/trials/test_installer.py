@@ -3,8 +3,6 @@
 The machines have no way to that index, so pip finds the locked wheels in a directory.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The importer of docs/start/python.md on real daemons, and the store in a rolling upgrade."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

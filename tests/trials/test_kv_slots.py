@@ -1,7 +1,5 @@
 """The slots of the store's writers on real daemons: a fast importer, and a rolling upgrade."""
 
-from __future__ import annotations
-
 import sys
 import time
 from itertools import cycle

@@ -4,17 +4,16 @@ The provider is LemonLDAP::NG, and each hub has nginx with the manual's recipe. 
 company, and each leaves Anna and Bob admitted.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
+lazy from playwright.sync_api import Page
 
 from nefia.config.schema.portal import PROXY_SOCKET
 from tests import ROOT
@@ -32,9 +31,6 @@ from tests.trials.portal_company import (
     private_key_in,
 )
 from tests.waiting import at_leisure
-
-if TYPE_CHECKING:
-    from playwright.sync_api import Page
 
 pytestmark = [*needs_browser, needs("nginx", "plackup")]
 

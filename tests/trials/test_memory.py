@@ -1,7 +1,5 @@
 """Real daemons whose clients fill the state keep the promises of docs/operate/memory.md."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

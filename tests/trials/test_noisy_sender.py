@@ -5,8 +5,6 @@ ever new hosts, which no worker takes. Both go on when they are refused. The lea
 even intervals. In the end, the command that the warning gives must let the first host send again.
 """
 
-from __future__ import annotations
-
 import json
 import threading
 import time

@@ -5,8 +5,6 @@ them again, run the tests with NEFIA_RECORD=1. Times and durations are left out,
 notices that the healthy cluster has too.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import time

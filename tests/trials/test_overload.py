@@ -3,8 +3,6 @@
 The leader's lease is half a second, so the machine must be otherwise idle.
 """
 
-from __future__ import annotations
-
 import socket
 import time
 from contextlib import suppress

@@ -7,8 +7,6 @@ All hosts share one kernel. Change only what belongs to a network namespace, and
 `nf_conntrack_max` nor the limits of the neighbour table.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

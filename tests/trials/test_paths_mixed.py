@@ -5,8 +5,6 @@ switched off. Phases come in a random order, and each outlasts a warning's delay
 The trial ends by breaking the office, to show that status could have warned.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import signal

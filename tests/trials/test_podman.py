@@ -1,7 +1,5 @@
 """A hub of docs/start/containers.md on three machines with Podman."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

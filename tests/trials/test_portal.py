@@ -1,7 +1,5 @@
 """The portal in Chromium, on three real nodes with WireGuard and a real OpenID provider."""
 
-from __future__ import annotations
-
 import html
 import re
 import ssl
@@ -12,11 +10,11 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
 from urllib.parse import urlencode
 
 import httpx2
 import pytest
+lazy from playwright.sync_api import Page
 
 from nefia.tls.tunnel_keys import public_key_of
 from tests.lab import faults
@@ -38,9 +36,6 @@ from tests.trials.portal_company import (
     watch_portal,
 )
 from tests.waiting import LIMIT_SECONDS, as_soon_as, at_leisure, until
-
-if TYPE_CHECKING:
-    from playwright.sync_api import Page
 
 pytestmark = needs_browser
 

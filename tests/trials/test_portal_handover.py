@@ -1,7 +1,5 @@
 """What becomes of a leaver and their laptop, in Chromium at a phone's width, on real nodes."""
 
-from __future__ import annotations
-
 from tests.lab.tcp import connects
 from tests.trials.portal_browser import Browser, Desk, click, expect, needs_browser
 from tests.trials.portal_company import WEB, company_at, watch_portal

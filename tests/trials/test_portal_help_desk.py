@@ -1,7 +1,5 @@
 """The help desk's daily jobs in Chromium, at desktop and phone width, on three real nodes."""
 
-from __future__ import annotations
-
 import csv
 import os
 import re

@@ -4,8 +4,6 @@ A real SSH session through the hub must outlast it all. Only the sign-in link an
 invitation come from a shell.
 """
 
-from __future__ import annotations
-
 import socket
 
 import pytest

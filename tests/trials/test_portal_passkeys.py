@@ -1,7 +1,5 @@
 """Passkeys in Chromium, with its virtual authenticator, on three real nodes."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.lab import faults

@@ -1,7 +1,5 @@
 """Workers on every node go through failovers. No task is lost, or runs twice within a lease."""
 
-from __future__ import annotations
-
 import json
 import math
 import threading

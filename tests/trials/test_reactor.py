@@ -1,7 +1,5 @@
 """The Reactor loses no event in failovers, and no alert while a webhook is down or hangs."""
 
-from __future__ import annotations
-
 import time
 from contextlib import ExitStack
 

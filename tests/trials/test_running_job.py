@@ -4,8 +4,6 @@ Three daemons have a virtual IP, a command, and a worker with `stop_timeout: 10m
 until a client reaches the virtual IP again, or the command runs on another node.
 """
 
-from __future__ import annotations
-
 import json
 import statistics
 import time

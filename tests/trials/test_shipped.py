@@ -4,8 +4,6 @@ The machines form the manual's hub from the last release's package, with a comma
 beside it. They are upgraded to this checkout's package, and the tests then share them.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -6,8 +6,6 @@ the second.
 A restart would hide a leak. So only node-3 is ever killed, and the other two are judged.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from contextlib import suppress

@@ -5,8 +5,6 @@ inherited three times, twice or once. Each then types, lists a directory, and sl
 speaks first after that, so a hub that has forgotten the session resets it.
 """
 
-from __future__ import annotations
-
 import socket
 import time
 

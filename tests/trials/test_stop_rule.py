@@ -4,8 +4,6 @@ Each program is stopped while its job runs. The job is a shell that dies of SIGT
 only if the signal spares it.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

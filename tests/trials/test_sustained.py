@@ -3,8 +3,6 @@
 No acknowledged task is lost, no result goes within its minute, and the store is never refused.
 """
 
-from __future__ import annotations
-
 import time
 from itertools import cycle, islice
 

@@ -1,7 +1,5 @@
 """Upgrades from the releases, which are installed from git history."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -4,8 +4,6 @@ It has open connections, DNS, a policy with expectations, a running job, an aler
 Reactor rule, keys in the store, and writers that repeat their requests.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 import sys

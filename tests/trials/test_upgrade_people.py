@@ -1,7 +1,5 @@
 """A company upgrades its hubs while people are signed in, and then dismisses some of them."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 from nefia.state.codec import FEATURES

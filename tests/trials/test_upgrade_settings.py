@@ -4,8 +4,6 @@ The upgrade is refused with nothing changed, or it succeeds. The tests share one
 operator: each refused setting is cured with 0.10.0, and then the upgrade goes through.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -3,8 +3,6 @@
 All of them fit on one hub. docs/operate/upgrading.md has the same cases as a table.
 """
 
-from __future__ import annotations
-
 import json
 
 from attrs import field, frozen

@@ -10,8 +10,6 @@ A *declaration* is the class of a request, such as `QueueAck`. There are two way
 types, `Q` is the request, and `R` or `S` is the result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol, TypeAlias
 

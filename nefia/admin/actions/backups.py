@@ -1,7 +1,5 @@
 """Performs the actions on the record of backups."""
 
-from __future__ import annotations
-
 from nefia.admin.actions.action import performs
 from nefia.admin.actions.context import Context, log_request
 from nefia.api import backups as api

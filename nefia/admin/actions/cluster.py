@@ -1,7 +1,5 @@
 """The actions on this node and its cluster: status, members, leadership, history and snapshots."""
 
-from __future__ import annotations
-
 from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable
 from typing import TypeAlias

@@ -1,7 +1,5 @@
 """What the handlers of all actions share: the node, and the ways to read and change its state."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import Any
 

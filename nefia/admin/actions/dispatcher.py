@@ -6,8 +6,6 @@ to be dropped, forwarding it would put it after change 2. So changes are numbere
 and a change that has been overtaken is refused with `NotForwarded`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
 from functools import partial
 from typing import TypeAlias

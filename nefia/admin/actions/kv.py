@@ -1,7 +1,5 @@
 """The actions on the key-value store."""
 
-from __future__ import annotations
-
 from nefia.admin.actions.action import performs, proposes
 from nefia.admin.actions.context import Context
 from nefia.admin.protocol import AdminRequest

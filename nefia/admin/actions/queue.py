@@ -6,8 +6,6 @@ know it. A *claim* leases tasks to a worker, and may wait for them. Each sending
 (`requeue`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import lru_cache, partial

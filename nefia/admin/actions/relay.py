@@ -3,8 +3,6 @@
 The lines travel as the client has sent them, and the results return as the leader has encoded them.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Callable, Hashable, Sequence
 from functools import partial

@@ -13,8 +13,6 @@ connection cannot know whether the follower goes on with the next leader.
 Below feature level 4 the state knows no deliveries, and nothing is released.
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 

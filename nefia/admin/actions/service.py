@@ -1,7 +1,5 @@
 """The actions on the leader's services."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from nefia.admin.actions.action import Action, performs

@@ -1,7 +1,5 @@
 """The actions on SSH sessions."""
 
-from __future__ import annotations
-
 import secrets
 
 from attrs import frozen

@@ -1,7 +1,5 @@
 """The tables of actions by which requests are parsed and routed, even while no node runs."""
 
-from __future__ import annotations
-
 from nefia.admin.actions.action import actions_of
 from nefia.admin.actions.cluster import ClusterActions
 from nefia.admin.actions.kv import KvActions

@@ -5,8 +5,6 @@ only on some ports. A *name* stands for a list of networks, and the *default* ap
 without a group. All of this together is the tunnel's *policy* (`access_policy`).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from contextlib import suppress

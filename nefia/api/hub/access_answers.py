@@ -6,8 +6,6 @@ loses. `Regrouping` answers the same for a change of a device's group or person.
 are parts of these.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, TypeAlias
 
 from msgspec import Meta, Struct

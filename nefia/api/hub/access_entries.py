@@ -4,8 +4,6 @@ A file or a form has "staff may reach wiki and git on 80/tcp and 443/tcp". The p
 for each target and port, so that is four rules. `entries_of` makes them one entry again.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from itertools import product

@@ -5,8 +5,6 @@ networks. If `admins` *includes* `staff`, it has that rule too. An *expectation*
 not reach office", is a test that every later change must pass.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta

@@ -4,8 +4,6 @@ The portal's process is the ACME client, but keeps no state. It saves each step 
 cluster as an `AcmeState`, from which the portal on the next leader continues after a failover.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, TypeAlias
 
 from msgspec import Meta, Struct

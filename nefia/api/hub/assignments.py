@@ -5,8 +5,6 @@ person's group, expiry and suspension apply to it. `PersonUnassigned` suggests a
 such peer, and `PersonAssignMany` applies the list that an administrator has corrected.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, TypeAlias
 
 from msgspec import Meta, Struct

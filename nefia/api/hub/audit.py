@@ -4,8 +4,6 @@ A change takes two requests. The first returns a preview with a digest, and the 
 digest, so that an administrator applies only what they have seen.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta, Struct

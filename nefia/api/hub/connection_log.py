@@ -1,7 +1,5 @@
 """The connection log: which device was connected when, from where, and whose it was."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Annotated, Self, TypeAlias
 

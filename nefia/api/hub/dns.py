@@ -1,7 +1,5 @@
 """The actions on the name server that a hub runs for its devices."""
 
-from __future__ import annotations
-
 import re
 from ipaddress import IPv6Address, ip_address
 from typing import Annotated, Self, TypeAlias

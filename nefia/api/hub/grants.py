@@ -5,8 +5,6 @@ browser's time in the portal, and can begin with a one-time link too. The stored
 of these is a *grant*. It has only a hash of the secret, so no link can be shown again.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, Self, TypeAlias
 
 from msgspec import Meta, Struct

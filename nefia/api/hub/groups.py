@@ -4,8 +4,6 @@ A *group* is only a name that access rules, people and devices share. It exists 
 has it. In requests, `""` stands for no group.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta, Struct

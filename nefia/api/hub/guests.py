@@ -1,7 +1,5 @@
 """The action by which the portal's administrators invite a list of people."""
 
-from __future__ import annotations
-
 from typing import Annotated, Self
 
 from msgspec import Meta, Struct

@@ -5,8 +5,6 @@ The thief also has the hub's private key. `nefia tunnel replace-key` sends `Tunn
 it replaces that key, and `TunnelReseal` afterwards, since the key also encrypts stored secrets.
 """
 
-from __future__ import annotations
-
 from typing import Literal, TypeAlias
 
 from msgspec import Struct

@@ -1,7 +1,5 @@
 """The cluster's machines, as the portal's administrators see and maintain them."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 from msgspec import Meta, Struct

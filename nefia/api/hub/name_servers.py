@@ -1,7 +1,5 @@
 """The one default of a tunnel that the portal's administrators may change: its name servers."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta, Struct

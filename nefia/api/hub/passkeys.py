@@ -1,7 +1,5 @@
 """The actions on administrators' passkeys, for the operator and for the portal."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta, Struct

@@ -5,8 +5,6 @@ them. Staff sign in at an OpenID *provider*, whose *claims* can give them a grou
 provider. The `Person...` actions are for operators, and the `Portal...` actions for the portal.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, Self, TypeAlias
 
 from msgspec import Meta, Struct

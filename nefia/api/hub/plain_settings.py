@@ -5,8 +5,6 @@ Requests, commands, records and answers each have a field for every plain settin
 and its name in `PeerSetting`. An empty value means that the setting is not given or not set.
 """
 
-from __future__ import annotations
-
 from typing import Any, get_args
 
 from nefia.api.hub.tunnels import Client, Peer, PeerSetting, TunnelAdd, TunnelSet

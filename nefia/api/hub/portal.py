@@ -6,8 +6,6 @@ tunnel. A refusal that a visitor can cause has a `Reason` in `details["reason"]`
 the visitor may see. Other errors are for the log.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Annotated, Literal, Self, TypeAlias
 

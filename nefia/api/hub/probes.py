@@ -4,8 +4,6 @@ The test connects to the hub as a real WireGuard client. For that, the hub admit
 temporary peer with a new key, and with the group of the device whose access is being tested.
 """
 
-from __future__ import annotations
-
 from ipaddress import ip_address
 from typing import Self
 

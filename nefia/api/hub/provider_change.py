@@ -5,8 +5,6 @@ who was suspended would therefore sign in as a new person. The two previews tell
 whom new settings affect, and `PersonMove` gives an existing person the new identity.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from nefia.api.action import Change, Read, ReadResult

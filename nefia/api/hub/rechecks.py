@@ -8,8 +8,6 @@ loss is *held*: the person keeps access until `recheck_grace` ends, or an admini
 loss.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, TypeAlias
 
 from msgspec import Meta, Struct

@@ -5,8 +5,6 @@ clients. A peer is defined either in the tunnel's wg-quick file or in the replic
 own *file* is the configuration that its device imports.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from ipaddress import ip_address, ip_network

@@ -1,7 +1,5 @@
 """Recognizes that a daemon has refused a valid request because its version is too old for it."""
 
-from __future__ import annotations
-
 import re
 
 from nefia.base.errors import InvalidArgument, NefiaError, UnknownAction

@@ -4,8 +4,6 @@
 subject. `node.conditions` explains how a remark becomes an alert.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from importlib import import_module
 from pkgutil import iter_modules

@@ -1,7 +1,5 @@
 """The warnings about access rules, and about the groups of devices."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 from nefia.api.fields import Public

@@ -1,7 +1,5 @@
 """Warnings about the channels of `nefia alerts`."""
 
-from __future__ import annotations
-
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import StatusWarning
 

@@ -1,7 +1,5 @@
 """The leader's warnings about what its clients get no answer from."""
 
-from __future__ import annotations
-
 from nefia.api.fields import Public
 from nefia.api.remarks.dns import UpstreamsFail
 from nefia.api.remarks.remark import Impact, Notice, StatusWarning

@@ -1,7 +1,5 @@
 """The notice about backups that have stopped."""
 
-from __future__ import annotations
-
 from nefia.api.backup_record import describe_lacks
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import Notice

@@ -4,8 +4,6 @@ The history stores these codes and fields, so neither may be renamed. A new caus
 needs a new feature level, because the members below it could not make its sentence.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import reduce
 from operator import or_

@@ -1,7 +1,5 @@
 """The warnings and notices about Compose projects."""
 
-from __future__ import annotations
-
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import Notice, StatusWarning
 

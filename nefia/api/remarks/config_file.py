@@ -1,7 +1,5 @@
 """The warnings about the file nefia.yaml itself."""
 
-from __future__ import annotations
-
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import StatusWarning
 

@@ -1,7 +1,5 @@
 """The faults about services that can write data of which nefia does not know."""
 
-from __future__ import annotations
-
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import MachineFault
 

@@ -1,7 +1,5 @@
 """The notice about a crash loop."""
 
-from __future__ import annotations
-
 from nefia.api.fields import Public
 from nefia.api.remarks.faults import rough_duration
 from nefia.api.remarks.remark import Notice

@@ -1,7 +1,5 @@
 """The remarks about certificates, pushes, reloads and name lookups."""
 
-from __future__ import annotations
-
 import shlex
 from datetime import datetime
 from pathlib import PurePath

@@ -1,7 +1,5 @@
 """Why a service with `data` or `shared_data` waits, and where it is pinned."""
 
-from __future__ import annotations
-
 import shlex
 
 from nefia.api.fields import Public

@@ -1,7 +1,5 @@
 """The warnings about a hub's name server."""
 
-from __future__ import annotations
-
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import Impact, Notice, StatusWarning
 

@@ -1,7 +1,5 @@
 """Warnings about what should be equal on all members, and is not."""
 
-from __future__ import annotations
-
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import StatusWarning
 from nefia.base.container import reload_command

@@ -1,7 +1,5 @@
 """The faults of the cluster itself. They fail `status --check`, and cannot be ignored."""
 
-from __future__ import annotations
-
 import math
 
 from nefia.api.fields import HIDDEN, Public

@@ -1,7 +1,5 @@
 """The faults and warnings about services that may outlive the lease."""
 
-from __future__ import annotations
-
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import MachineFault, StatusWarning
 from nefia.api.services import Fencing

@@ -1,7 +1,5 @@
 """The warnings and notices about a machine that forwards too much, or too little."""
 
-from __future__ import annotations
-
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import Impact, Notice
 from nefia.api.remarks.tunnels import TunnelWarning

@@ -1,7 +1,5 @@
 """The warnings and notices about a gateway: its source address, connections, NAT and firewall."""
 
-from __future__ import annotations
-
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import Impact, Notice, StatusWarning
 

@@ -1,7 +1,5 @@
 """The warnings about the operator's own commands: hooks and `can_run`."""
 
-from __future__ import annotations
-
 import shlex
 
 from nefia.api.fields import Public

@@ -1,7 +1,5 @@
 """The faults and warnings about the connections between members."""
 
-from __future__ import annotations
-
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import Fault, MachineFault, StatusWarning
 

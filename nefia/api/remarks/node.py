@@ -1,7 +1,5 @@
 """The warnings and notices of a node: its disk, its memory, its peers and its standbys."""
 
-from __future__ import annotations
-
 import shlex
 
 from nefia.api.fields import Public

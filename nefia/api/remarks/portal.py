@@ -1,7 +1,5 @@
 """The warnings about the portal's process and its certificate."""
 
-from __future__ import annotations
-
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import MachineFault, StatusWarning
 

@@ -1,7 +1,5 @@
 """The warning about a port of the hub that leads elsewhere."""
 
-from __future__ import annotations
-
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import Impact, StatusWarning
 

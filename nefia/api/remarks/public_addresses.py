@@ -1,7 +1,5 @@
 """The faults of a cluster that has public addresses, but no mTLS."""
 
-from __future__ import annotations
-
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import MachineFault
 

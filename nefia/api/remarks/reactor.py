@@ -1,7 +1,5 @@
 """Faults and warnings about the Reactor."""
 
-from __future__ import annotations
-
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import MachineFault, StatusWarning
 from nefia.base.text import format_size

@@ -1,7 +1,5 @@
 """The warnings about asking the OpenID provider again."""
 
-from __future__ import annotations
-
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import Notice, StatusWarning
 

@@ -1,7 +1,5 @@
 """The base classes of faults, warnings, notices and causes, and their form in JSON."""
 
-from __future__ import annotations
-
 from enum import IntEnum, auto
 from typing import Any, ClassVar, Literal, Self, TypeAlias
 

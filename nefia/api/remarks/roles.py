@@ -3,8 +3,6 @@
 Every server shows them. Only the leader reports them, since a follower's report may be seconds old.
 """
 
-from __future__ import annotations
-
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import Fault, Impact
 

@@ -1,7 +1,5 @@
 """Warnings about members that answer, but do not keep up with the log."""
 
-from __future__ import annotations
-
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import StatusWarning
 

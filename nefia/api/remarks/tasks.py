@@ -1,7 +1,5 @@
 """The notices about tasks that have failed, or have not run."""
 
-from __future__ import annotations
-
 import shlex
 from typing import Self
 

@@ -1,7 +1,5 @@
 """The remarks about a pushed version that has failed its trial."""
 
-from __future__ import annotations
-
 from nefia.api.remarks.remark import Fault, Notice
 
 

@@ -1,7 +1,5 @@
 """The leader's notice about the addresses that a tunnel has left for new devices."""
 
-from __future__ import annotations
-
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import Notice
 

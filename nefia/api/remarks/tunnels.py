@@ -1,7 +1,5 @@
 """The warnings and notices about a tunnel's peers, their endpoints and their routes."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from heapq import nsmallest
 from typing import Self

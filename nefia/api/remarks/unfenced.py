@@ -1,7 +1,5 @@
 """The faults about work of a service that runs outside its fence."""
 
-from __future__ import annotations
-
 import shlex
 
 from nefia.api.fields import Public

@@ -1,7 +1,5 @@
 """The faults, warnings and notices about services that are systemd units."""
 
-from __future__ import annotations
-
 import re
 import shlex
 

@@ -1,7 +1,5 @@
 """The warnings about virtual IPs, and about the connections that should move with them."""
 
-from __future__ import annotations
-
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import StatusWarning
 

@@ -1,7 +1,5 @@
 """The base class of remarks and history events: a code, its data, and a sentence made from that."""
 
-from __future__ import annotations
-
 import shlex
 import string
 from typing import Annotated, ClassVar, TypeAlias

@@ -1,7 +1,5 @@
 """The notices and causes about workers, whose planned stop waits for their jobs."""
 
-from __future__ import annotations
-
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import Cause, Notice
 

@@ -7,8 +7,6 @@ the end, which is not measured. Until then they take memory, so the size of a ru
 `load` generates the requests.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

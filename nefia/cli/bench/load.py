@@ -5,8 +5,6 @@ pre-encoded requests, with one send and one clock reading for all answers that a
 scripts in benchmarks/ measure other systems with it too.
 """
 
-from __future__ import annotations
-
 import math
 import select
 import socket

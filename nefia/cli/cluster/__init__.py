@@ -1,7 +1,5 @@
 """`nefia cluster`: set up a cluster, inspect it, and change its members or its leader."""
 
-from __future__ import annotations
-
 import click
 
 from nefia.cli.framework import Group, LazyCommands

@@ -1,7 +1,5 @@
 """`nefia cluster backups`: the record of the backups, and the alert for when they stop."""
 
-from __future__ import annotations
-
 import re
 
 import click

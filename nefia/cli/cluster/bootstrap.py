@@ -1,13 +1,11 @@
 """`nefia cluster init`: bootstrap a cluster, optionally with its own CA."""
 
-from __future__ import annotations
-
 import os
 import stat
 from contextlib import ExitStack
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -30,9 +28,20 @@ from nefia.tls.keystore import (
     write_file,
     write_files,
 )
-
-if TYPE_CHECKING:
-    from nefia.config import Config
+lazy from nefia.config import Config, require_config
+lazy from nefia.config.parsing.reader import yaml_text
+lazy from nefia.config.parsing.writer import with_cluster
+lazy from nefia.daemon.daemon import initialize
+lazy from nefia.tls import operator_key
+lazy from nefia.tls.certificates import (
+    CA_LIFETIME,
+    MAX_NAME_CHARACTERS,
+    NODE_LIFETIME,
+    KeyPair,
+    make_ca,
+    make_node,
+)
+lazy from nefia.tls.own_ca import CLUSTER_CA_PREFIX
 
 HOW_TO_CONVERT = (
     "to convert it, run nefia cert ca, and nefia cert issue --node ID for each member; give each "
@@ -109,11 +118,6 @@ def initialize_with_tls(setup: Setup, *, force: bool) -> str:
 
     Existing certificate files are used. A refusal leaves no new files behind.
     """
-    from nefia.config import require_config
-    from nefia.config.parsing.reader import yaml_text
-    from nefia.config.parsing.writer import with_cluster
-    from nefia.daemon.daemon import initialize
-
     path = require_config(setup.config, os.environ).absolute()
     _require_no_daemon(setup)
     _require_valid(setup, path)
@@ -187,17 +191,6 @@ def certify(directory: Path, node_id: str) -> list[Path]:
 
     Return the new files.
     """
-    from nefia.tls import operator_key
-    from nefia.tls.certificates import (
-        CA_LIFETIME,
-        MAX_NAME_CHARACTERS,
-        NODE_LIFETIME,
-        KeyPair,
-        make_ca,
-        make_node,
-    )
-    from nefia.tls.own_ca import CLUSTER_CA_PREFIX
-
     now = datetime.now(UTC)
     new: dict[str, bytes] = {}
     if (directory / CA_KEY).exists():

@@ -1,7 +1,5 @@
 """`nefia cluster conditions`."""
 
-from __future__ import annotations
-
 import click
 
 from nefia.api.conditions import GetConditions

@@ -5,8 +5,6 @@ presents the token (`join_client`), and writes the certificate and the configura
 back. The node becomes a member later, once its daemon runs.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex
@@ -17,9 +15,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING
+lazy import hashlib
 
 import click
+lazy from attrs import evolve
+lazy from msgspec import to_builtins
 
 from nefia.api.cluster import GetStatus, Invite
 from nefia.base.encodings import decode_text
@@ -53,13 +53,27 @@ from nefia.tls.keystore import (
     write_file,
     write_files,
 )
-
-if TYPE_CHECKING:
-    from nefia.config import Config
-    from nefia.provisioning.join_answer import JoinAnswer
-    from nefia.tls.invitation import Token
-    from nefia.tls.openssl import ec
-
+lazy from nefia.config import ClusterConfig, Config, find_config, place_of_config, resolve_state_dir
+lazy from nefia.config.parsing.writer import has_only_comments, with_cluster, with_section
+lazy from nefia.config.schema.top_level import tls_files
+lazy from nefia.config.service_files import File
+lazy from nefia.config.validation.root_only import why_not_root_only
+lazy from nefia.daemon.runtime import make_state_dir
+lazy from nefia.hub.link.joining import require_free_links
+lazy from nefia.migrations import carried_over
+lazy from nefia.provisioning.join_answer import JoinAnswer
+lazy from nefia.provisioning.join_files import JoinedFiles, differs
+lazy from nefia.services import machine_faults
+lazy from nefia.services.virtual_ip import placement
+lazy from nefia.storage.wal.log_files import DIRECTORY
+lazy from nefia.storage.wal.stable_store import read_identity
+lazy from nefia.tls.certificates import describe, private_key, private_key_pem
+lazy from nefia.tls.context import require_working_files
+lazy from nefia.tls.credentials import load_credentials
+lazy from nefia.tls.invitation import Token, seal_key, unseal_key
+lazy from nefia.tls.openssl import ec
+lazy from nefia.tls.openssl import ec as curves
+lazy from nefia.tls.operator_key import format_public_key, require_key
 
 PENDING_KEY = f".{KEY}.joining"
 MAX_TOKEN_INPUT_BYTES = 4096
@@ -94,10 +108,6 @@ def invite(setup: Setup, node_id: str, witness: bool, force: bool) -> None:
     It is valid for one hour. Run this on a member that has the CA key, such as the one where `init
     --tls` ran.
     """
-    from attrs import evolve
-
-    from nefia.tls.invitation import Token
-
     sealed, passphrase = ("", b"") if witness else _sealed_operator_key(setup)
     answer = setup.answer(Invite(node_id, witness, sealed, force))
     token = evolve(Token.parse(answer.result.token), passphrase=passphrase)
@@ -111,10 +121,6 @@ def invite(setup: Setup, node_id: str, witness: bool, force: bool) -> None:
 
 def _sealed_operator_key(setup: Setup) -> tuple[str, bytes]:
     """Return the encrypted operator key and its passphrase, if this user may pass the key on."""
-    from nefia.config import find_config
-    from nefia.tls.invitation import seal_key
-    from nefia.tls.operator_key import require_key
-
     path = find_config(setup.config, os.environ)
     if path is None or not os.path.exists(path.with_name(OPERATOR_PIN)):
         return "", b""
@@ -152,9 +158,6 @@ def join(
     Writes this node's key, its certificate, nefia.yaml, the files that the services need, and the
     operator key.
     """
-    from nefia.config import place_of_config
-    from nefia.tls.invitation import Token
-
     if start:
         units.require_units(setup)
     given = Token.parse(token or _read_token())
@@ -207,10 +210,6 @@ def _show_joined(setup: Setup, config: Config, token: Token, addr: str | None) -
     Raises Conflict if the earlier join does not fit this token or this address, and
     InvalidConfiguration.
     """
-    from nefia.config.schema.top_level import tls_files
-    from nefia.services import machine_faults
-    from nefia.tls.certificates import describe
-    from nefia.tls.credentials import load_credentials
 
     def differs(what: str) -> Conflict:
         hint = "to join again, remove the node, and move its nefia.yaml, *.pem files and data away"
@@ -251,15 +250,11 @@ def make_directory(directory: Path) -> None:
 
 def _mark_of(token: Token) -> str:
     """Return the comment line by which nefia.yaml records the token that the node joined with."""
-    import hashlib
-
     return f"{JOINED_WITH}{hashlib.sha256(token.secret).hexdigest()[:16]}.\n"
 
 
 def _is_taken(path: Path) -> bool:
     """Return whether a file is in the way. The package's comment-only nefia.yaml is not."""
-    from nefia.config.parsing.writer import has_only_comments
-
     content = _read(path)
     return os.path.lexists(path) and (content is None or not has_only_comments(content))
 
@@ -271,7 +266,6 @@ def _read_token() -> str:
     """
     if sys.stdin.isatty():
         return str(click.prompt("Token", hide_input=True, err=True))
-    from nefia.tls.invitation import Token
 
     # A mail client may have wrapped the token. Stop once it is whole, since a pipe may stay open.
     content = b""
@@ -298,8 +292,6 @@ def _require_free(conflicts: Sequence[str]) -> None:
 
 def _require_safe(paths: Iterable[Path]) -> None:
     """Raise Permission if another user could change a file that root is about to write."""
-    from nefia.config.validation.root_only import why_not_root_only
-
     if os.geteuid() != 0:
         return
     reasons = [why_not_root_only(path, is_made_by_us=True) for path in paths]
@@ -314,9 +306,6 @@ def _own_key(pending: Path) -> ec.EllipticCurvePrivateKey:
     It also stays if the answer is refused, as for a conflicting file or link: the token is bound to
     it by then, and the same command must work once the conflict is gone.
     """
-    from nefia.tls.certificates import private_key, private_key_pem
-    from nefia.tls.openssl import ec as curves
-
     with suppress(Permission, ValueError):
         return private_key(read_secret(pending))
     key = curves.generate_private_key(curves.SECP256R1())
@@ -325,9 +314,6 @@ def _own_key(pending: Path) -> ec.EllipticCurvePrivateKey:
 
 
 def _require_working(answer: JoinAnswer, key: ec.EllipticCurvePrivateKey) -> None:
-    from nefia.tls.certificates import private_key_pem
-    from nefia.tls.context import require_working_files
-
     require_working_files(
         certificate=answer.certificate.encode(),
         key=private_key_pem(key),
@@ -341,12 +327,6 @@ def _write_files(
     answer: JoinAnswer, token: Token, config: Path, address: str, state_dir: str | None
 ) -> None:
     """Write all files, nefia.yaml last. Conflicts and unsafe paths are refused before any write."""
-    from nefia.config.service_files import File
-    from nefia.daemon.runtime import make_state_dir
-    from nefia.hub.link.joining import require_free_links
-    from nefia.migrations import carried_over
-    from nefia.provisioning.join_files import JoinedFiles, differs
-
     require_free_links(answer)
     joined = JoinedFiles.of(answer)
     directory = config.parent
@@ -381,8 +361,6 @@ def _write_files(
 
 def _outline(path: Path, state_dir: str | None) -> Config:
     """Return a configuration with only this node's own places, while there is no nefia.yaml."""
-    from nefia.config import ClusterConfig, Config, resolve_state_dir
-
     state = resolve_state_dir(state_dir, None, os.environ, is_root=os.geteuid() == 0)
     cluster = ClusterConfig(enabled=True, data_dir=state / "cluster")
     return Config(path=path, state_dir=state, cluster=cluster)
@@ -390,10 +368,6 @@ def _outline(path: Path, state_dir: str | None) -> Config:
 
 def _text_of(answer: JoinAnswer, directory: Path, address: str, state_dir: str | None) -> str:
     """Return the new node's nefia.yaml."""
-    from msgspec import to_builtins
-
-    from nefia.config.parsing.writer import with_cluster, with_section
-
     bind_host = answer.bind_host
     port = parse_address(address)[1]
     values = {
@@ -413,10 +387,6 @@ def _text_of(answer: JoinAnswer, directory: Path, address: str, state_dir: str |
 
 def _operator_files(trust: Mapping[str, str], sealed: str, token: Token) -> dict[str, bytes]:
     """Return the pinned key, what it has signed so far, and the key itself if it was sent."""
-    from nefia.tls.certificates import private_key_pem
-    from nefia.tls.invitation import unseal_key
-    from nefia.tls.operator_key import format_public_key
-
     files = {name: trust[name].encode() for name in (OPERATOR_PIN, STATEMENTS) if name in trust}
     if sealed:
         key = unseal_key(sealed, token)
@@ -432,9 +402,6 @@ def _operator_files(trust: Mapping[str, str], sealed: str, token: Token) -> dict
 
 def cluster_of(data_dir: Path) -> str:
     """Return the id of the cluster whose data the directory has, or ""."""
-    from nefia.storage.wal.log_files import DIRECTORY
-    from nefia.storage.wal.stable_store import read_identity
-
     found = read_identity(data_dir / DIRECTORY)
     return found.cluster_id if found else ""
 
@@ -448,11 +415,6 @@ def _read(path: Path) -> bytes | None:
 
 def _check(setup: Setup, config: Path, answer: JoinAnswer) -> None:
     """Report what this machine still lacks, such as wg. Raises InvalidConfiguration."""
-    from nefia.config.schema.top_level import tls_files
-    from nefia.services import machine_faults
-    from nefia.services.virtual_ip import placement
-    from nefia.tls.credentials import load_credentials
-
     try:
         loaded = setup.load_from(config)
         attachments = dict(answer.attachments or {})

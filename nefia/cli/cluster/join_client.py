@@ -1,23 +1,31 @@
 """The new machine's side of the exchange that `nefia.tls.invitation` describes."""
 
-from __future__ import annotations
-
 import json
 import socket
 import ssl
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from nefia.base.errors import NefiaError, PeerUnreachable, TLSFailed
 from nefia.base.text import format_address, parse_address, printable
-
-if TYPE_CHECKING:
-    from nefia.provisioning.join_answer import JoinAnswer
-    from nefia.tls.invitation import Token
-    from nefia.tls.openssl import ec
-
+lazy from nefia.provisioning.join_answer import JoinAnswer
+lazy from nefia.tls.invitation import (
+    EXCHANGE_SECONDS,
+    JOIN,
+    MAX_ANSWER_BYTES,
+    MAX_GREETING_BYTES,
+    WELCOME,
+    Greeting,
+    Token,
+    ask_for_certificate,
+    is_proved,
+    prove,
+    require_ca,
+    require_version,
+)
+lazy from nefia.tls.openssl import ec
 
 MAX_ERROR_CHARACTERS = 1000
 
@@ -58,8 +66,6 @@ class Line:
 @contextmanager
 def _connect(address: str) -> Iterator[ssl.SSLSocket]:
     """Connect without verifying the server, which the caller must do. Raises PeerUnreachable."""
-    from nefia.tls.invitation import EXCHANGE_SECONDS
-
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False
@@ -88,21 +94,6 @@ def ask(
     address: str, token: Token, key: ec.EllipticCurvePrivateKey, own_address: str | None
 ) -> tuple[JoinAnswer, str]:
     """Run the exchange. Return the member's answer, and the address of this machine that it got."""
-    from nefia.provisioning.join_answer import JoinAnswer
-    from nefia.tls.invitation import (
-        EXCHANGE_SECONDS,
-        JOIN,
-        MAX_ANSWER_BYTES,
-        MAX_GREETING_BYTES,
-        WELCOME,
-        Greeting,
-        ask_for_certificate,
-        is_proved,
-        prove,
-        require_ca,
-        require_version,
-    )
-
     request = ask_for_certificate(key)
     with _connect(address) as tls:
         exchange = Line(tls, EXCHANGE_SECONDS)

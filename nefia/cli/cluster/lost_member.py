@@ -7,11 +7,8 @@ these records its *origin*, the member on which it was made, unless an older ver
 The thief also has the secrets on the disk. `show_secrets` says how to replace each of them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from shlex import quote
-from typing import TYPE_CHECKING
 
 from nefia.api.hub.lost_machine import MadeAccess, MemberAccess
 from nefia.api.values import MAX_PAGE_RECORDS
@@ -19,9 +16,9 @@ from nefia.base.errors import NefiaError
 from nefia.cli.framework import Setup
 from nefia.cli.output import note
 from nefia.cli.paging import all_pages
-
-if TYPE_CHECKING:
-    from nefia.config import ServiceConfig
+lazy from nefia.config import ServiceConfig
+lazy from nefia.config.schema.keys import values_of
+lazy from nefia.config.service_files import channels_file
 
 _PUSH = "then nefia config push"
 _CURES = {
@@ -98,8 +95,6 @@ def _command_to_end(made: MadeAccess) -> str:
 
 def show_secrets(setup: Setup, node_id: str) -> None:
     """List the secrets of the lost server, assuming that it had the same services as this node."""
-    from nefia.config.service_files import channels_file
-
     held = [
         "the operator key: nefia cert operator-key --replace",
         "the CA key, if cluster-ca-key.pem was on it: nefia cert rotate-ca",
@@ -121,8 +116,6 @@ def show_secrets(setup: Setup, node_id: str) -> None:
 
 
 def _secrets_of(service: ServiceConfig) -> Iterator[str]:
-    from nefia.config.schema.keys import values_of
-
     for key, value in values_of(service):
         for ending, cure in _CURES.items():
             if value and f".{key}".endswith(f".{ending}"):

@@ -1,7 +1,5 @@
 """`nefia cluster add-peer` and `remove-peer`."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from typing import Any

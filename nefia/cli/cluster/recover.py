@@ -1,23 +1,23 @@
 """`nefia cluster recover`: continue after a majority of the voters is lost for good."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy from collections.abc import Sequence
 
 import click
+lazy import trio
 
 from nefia.base.errors import Permission
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.output import line, note, show, show_data, show_table
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from nefia.storage.recovery.execute import RecoveryOutcome
-    from nefia.storage.recovery.plan import Summary
+lazy from nefia.api.remarks.data import AFTER_RECOVERY
+lazy from nefia.config.data_places import has_places
+lazy from nefia.daemon.known_addresses import read_addresses
+lazy from nefia.storage.recovery import execute as act
+lazy from nefia.storage.recovery.execute import RecoveryOutcome
+lazy from nefia.storage.recovery.plan import Summary, Ticket, to_json
 
 SURVIVOR_COLUMNS = ("node", "recovery", "entries", "last term", "term", "voters")
 STDOUT = "-"
@@ -93,11 +93,6 @@ def recover(
 
 
 def _export(setup: Setup, target: str) -> None:
-    import trio
-
-    from nefia.storage.recovery import execute as act
-    from nefia.storage.recovery.plan import to_json
-
     text = to_json(trio.run(act.export, setup.load_cluster()))
     if target == STDOUT:
         show(json.loads(text), text.rstrip())
@@ -110,11 +105,6 @@ def _export(setup: Setup, target: str) -> None:
 
 
 def _follow(setup: Setup, text: str) -> None:
-    import trio
-
-    from nefia.storage.recovery import execute as act
-    from nefia.storage.recovery.plan import Ticket
-
     ticket = Ticket.parse(text)
     summary = trio.run(act.follow, setup.load_cluster(), ticket)
     result = {"changed": True, "node_id": summary.node_id, "recovery": ticket.lineage}
@@ -122,13 +112,6 @@ def _follow(setup: Setup, text: str) -> None:
 
 
 def _recover(setup: Setup, plan_only: bool, request: dict[str, Any]) -> None:
-    import trio
-
-    from nefia.api.remarks.data import AFTER_RECOVERY
-    from nefia.config.data_places import has_places
-    from nefia.daemon.known_addresses import read_addresses
-    from nefia.storage.recovery import execute as act
-
     config = setup.load_cluster()
     asked = act.RecoveryRequest(**request)
     last_ips = read_addresses(config.state_dir)

@@ -1,7 +1,5 @@
 """`nefia cluster status`, `members` and `history`."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from itertools import chain

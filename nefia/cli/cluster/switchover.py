@@ -1,7 +1,5 @@
 """`nefia cluster transfer-leader`, `drain` and `resume`: planned moves of the services."""
 
-from __future__ import annotations
-
 import time
 
 import click

@@ -9,8 +9,6 @@ which then stops them. If this process is killed, the kernel kills the daemons t
 PR_SET_PDEATHSIG, which works even on a frozen one.
 """
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Prints the events of `nefia dev`."""
 
-from __future__ import annotations
-
 import time
 
 from nefia.cli.output import show_event

@@ -1,7 +1,5 @@
 """The files and ports of a development cluster: a directory with a nefia.yaml for each node."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil
@@ -25,6 +23,7 @@ from nefia.config.schema.services import CommandConfig
 from nefia.config.validation.root_only import why_not_root_only
 from nefia.storage.locking import DirectoryLock
 from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, read_file, write_files
+lazy from nefia.tls.certificates import KeyPair, make_ca, make_node
 
 FIRST_PORT = 20_000
 EPHEMERAL_PORTS = Path("/proc/sys/net/ipv4/ip_local_port_range")
@@ -174,8 +173,6 @@ def write_private(path: Path, text: str) -> None:
 
 def _issue_certificate(root: Path, node: DevNode) -> None:
     """Write the node's mTLS files. The first call creates the cluster's CA."""
-    from nefia.tls.certificates import KeyPair, make_ca, make_node
-
     now = datetime.now(UTC)
     if not (root / CA_KEY).exists():
         made = make_ca("nefia-dev", CERTIFICATE_LIFETIME, now)

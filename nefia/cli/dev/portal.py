@@ -6,8 +6,6 @@ therefore first adds an empty hook under the tunnel's name, stops that service, 
 the hook with the tunnel.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable, Sequence

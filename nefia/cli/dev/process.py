@@ -1,7 +1,5 @@
 """One node of a development cluster, with its daemon as a child process."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

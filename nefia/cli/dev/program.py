@@ -4,8 +4,6 @@ The output comes from the nodes' logs. `nefia service logs` could not ask a lead
 killed, and so would leave out the last lines before each failover.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

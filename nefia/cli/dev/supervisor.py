@@ -5,8 +5,6 @@ Enter or a short time has passed. It then asks the daemons for their status. Sig
 flag that each wait checks, so a stop never interrupts a start halfway.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import signal

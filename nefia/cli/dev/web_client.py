@@ -1,7 +1,5 @@
 """A client of the demo's web service, which measures how long the service is down."""
 
-from __future__ import annotations
-
 import select
 import socket
 import time

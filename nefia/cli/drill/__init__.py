@@ -4,10 +4,6 @@
 evaluates the evidence without any I/O.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 import click
 
 from nefia.admin.client import connect
@@ -19,11 +15,10 @@ from nefia.cli.options import duration, yes_option
 from nefia.cli.output import cell, line, note, show_data, show_fields
 from nefia.cli.processes import server_of
 from nefia.cli.trial_tasks import note_leftovers
-
-if TYPE_CHECKING:
-    from nefia.cli.drill.runner import Drill
-    from nefia.cli.drill.verdict import DrillReport
-    from nefia.cli.hub.probe.report import Report
+lazy from nefia.cli.drill.runner import Drill, DrillKind, DrillRunner, prepare
+lazy from nefia.cli.drill.verdict import DrillReport, judge
+lazy from nefia.cli.hub.probe import try_test
+lazy from nefia.cli.hub.probe.report import Report
 
 KINDS = ("transfer", "kill", "freeze")
 MAX_PATIENCE_SECONDS = 600.0
@@ -69,8 +64,6 @@ def drill(setup: Setup, /, kind: str, yes: bool, patience: float) -> int:
     """
     if not 0 < patience <= MAX_PATIENCE_SECONDS:
         raise InvalidArgument("--patience must be greater than zero and at most 10m")
-    from nefia.cli.drill.runner import DrillKind, DrillRunner, prepare
-    from nefia.cli.drill.verdict import judge
 
     path = str(setup.socket_path())
     with connect(path) as connection:
@@ -91,8 +84,6 @@ def drill(setup: Setup, /, kind: str, yes: bool, patience: float) -> int:
 
 def _test_tunnels(setup: Setup) -> list[Report]:
     """Be a client of each tunnel on the new leader."""
-    from nefia.cli.hub.probe import try_test
-
     try:
         services = setup.call(GetMembers()).services
     except NefiaError as error:

@@ -1,7 +1,5 @@
 """Gathers a drill's evidence: a thread that keeps writing, and the nodes' reports."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterable, Sequence

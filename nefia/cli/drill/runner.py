@@ -1,7 +1,5 @@
 """Conducts a drill: check health, start writing, remove the leader, gather evidence, clean up."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

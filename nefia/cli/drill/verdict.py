@@ -1,7 +1,5 @@
 """Evaluates a drill's evidence: the downtime, and whether each guarantee held. It does no I/O."""
 
-from __future__ import annotations
-
 import itertools
 import statistics
 from collections import Counter

@@ -4,8 +4,6 @@ Only the operator knows whether anybody relies on them. So `upgrade.sh` and `scr
 for `MARK` in the output, and stop until they get `--yes`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 
@@ -18,14 +16,13 @@ from nefia.config.schema.services import WireguardConfig
 from nefia.hub.access import edits
 from nefia.hub.access.named_networks import named_networks
 from nefia.hub.access.spans import Spans
+lazy from nefia.hub.gateway import closing_links, isolation
 
 MARK = "Before the upgrade:"
 
 
 def forwarding_steps(setup: Setup, config: Config) -> Iterator[str]:
     """Call it only while the cluster has not been upgraded. Blocks."""
-    from nefia.hub.gateway import closing_links
-
     tunnels = [each for each in config.services if isinstance(each, WireguardConfig)]
     for version in closing_links.changing_versions():
         with suppress(OSError):
@@ -33,8 +30,6 @@ def forwarding_steps(setup: Setup, config: Config) -> Iterator[str]:
 
 
 def _of_version(setup: Setup, tunnels: list[WireguardConfig], version: int) -> Iterator[str]:
-    from nefia.hub.gateway import closing_links, isolation
-
     networks = closing_links.networks_by_link(version, [each.interface for each in tunnels])
     sysctl = isolation.SWITCHES[version][0]
     for link in closing_links.routing_links(version, networks):

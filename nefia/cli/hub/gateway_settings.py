@@ -1,7 +1,5 @@
 """What `setup`, `tunnel init` and `tunnel gateway` share about the NAT of a gateway."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Network, IPv6Network, ip_address
 

@@ -1,9 +1,9 @@
 """The network and the MTU that a new hub gets if nobody names any."""
 
-from __future__ import annotations
-
 import subprocess
 from contextlib import suppress
+
+lazy from nefia.hub.link.device import ETHERNET_MTU, USUAL_MTU, default_route_mtu
 
 DEFAULT_ADDRESSES = (
     *(f"10.{number}.0.1/24" for number in range(77, 100)),
@@ -20,8 +20,6 @@ def mtu_for_new_hub() -> int | None:
     An uplink with jumbo frames would give the link an MTU such as 8921, but the clients' packets
     cross the internet, which carries 1500 bytes.
     """
-    from nefia.hub.link.device import ETHERNET_MTU, USUAL_MTU, default_route_mtu
-
     with suppress(OSError, subprocess.SubprocessError):
         said = subprocess.check_output(
             ("ip", "-json", "-batch", "-"),

@@ -1,7 +1,5 @@
 """`nefia person`: sets and ends the access of people."""
 
-from __future__ import annotations
-
 from typing import Any, get_args
 
 import click
@@ -36,6 +34,7 @@ from nefia.cli.hub.tunnel.requests import note_obstacles, require_in_effect
 from nefia.cli.options import changing, reading_state, yes_option
 from nefia.cli.output import line, note, show, show_data, show_records, write_data
 from nefia.cli.paging import all_pages
+lazy from nefia.config.tunnel import assignment_list
 
 _who = click.argument("who")
 _device = click.argument("device", shell_complete=peer_names)
@@ -279,8 +278,6 @@ def unassigned(setup: Setup, service: str) -> None:
 
     These belong to nobody, or to a guest who is named after the device.
     """
-    from nefia.config.tunnel import assignment_list
-
     answer = setup.answer(assignments.PersonUnassigned(service))
     if not show_data(answer):
         write_data(assignment_list.write(answer.result.suggestions), end="")

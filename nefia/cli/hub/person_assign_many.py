@@ -3,8 +3,6 @@
 The daemon makes one change of up to `MAX_ASSIGNMENTS` rows. A longer list is sent in such parts.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from typing import Any, BinaryIO, TypeAlias
@@ -23,6 +21,7 @@ from nefia.cli.hub.tunnel.options import service_option
 from nefia.cli.hub.tunnel.requests import require_in_effect, send
 from nefia.cli.options import timeout_option
 from nefia.cli.output import note, show_data, show_records
+lazy from nefia.config.tunnel import assignment_list
 
 MAX_ROWS = 10_000
 
@@ -65,8 +64,6 @@ def assign_many(
 
     Each 200 lines are one change. If a longer list is interrupted, run the command again.
     """
-    from nefia.config.tunnel import assignment_list
-
     rows = assignment_list.read(read_list(file), MAX_ROWS)
     answer = _preview(setup, rows, service)
     if options["keep_key"]:

@@ -1,7 +1,5 @@
 """`nefia person move`: takes people to a new issuer, with their devices and restrictions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import BinaryIO
@@ -23,6 +21,7 @@ from nefia.cli.hub.tunnel.requests import require_in_effect
 from nefia.cli.options import reading, yes_option
 from nefia.cli.output import line, note, show
 from nefia.cli.paging import all_pages
+lazy from nefia.config.schema.portal import ISSUER
 
 
 class Move(Struct):
@@ -103,8 +102,6 @@ def _effects(setup: Setup, dry_run: PersonMove) -> Regroupings:
 
 
 def _check_issuer(text: str) -> None:
-    from nefia.config.schema.portal import ISSUER
-
     try:
         ISSUER.convert(text)
     except InvalidValue as error:

@@ -1,12 +1,10 @@
 """`nefia portal init`: adds the portal to nefia.yaml, with a copy of its certificate."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -14,10 +12,11 @@ from nefia.base.errors import Conflict, InvalidArgument, InvalidConfiguration
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.hub.tunnel_init import add_services
 from nefia.cli.output import note, show
-
-if TYPE_CHECKING:
-    from nefia.config import Config
-    from nefia.config.schema.portal import PortalConfig
+lazy from nefia.config import Config
+lazy from nefia.config.kinds import kind_of
+lazy from nefia.config.schema.portal import PROXY_SOCKET, PortalConfig
+lazy from nefia.config.service_files import directory_of, is_inside
+lazy from nefia.tls.keystore import read_file
 
 NAME = "portal"
 LETS_ENCRYPT = "https://acme-v02.api.letsencrypt.org/directory"
@@ -49,10 +48,6 @@ def init(setup: Setup, /, url: str, cert: Path | None, key: Path | None, **keys:
     Give --acme, or --cert and --key, or --listen for a proxy that has the certificate. Files are
     copied beside nefia.yaml, from where they reach the other members. No file is overwritten.
     """
-    from nefia.config.schema.portal import PROXY_SOCKET, PortalConfig
-    from nefia.config.service_files import directory_of, is_inside
-    from nefia.tls.keystore import read_file
-
     if (cert is None) != (key is None):
         raise click.UsageError(f"{'--key' if cert else '--cert'} is missing.")
     acme = keys.pop("acme")
@@ -117,8 +112,6 @@ def _how_to_expose(portal: PortalConfig, *, acme: bool) -> str:
 
 def _require_working(originals: Mapping[Path, Path], config: Config) -> None:
     """The error names the originals, since their copies are removed again."""
-    from nefia.config.kinds import kind_of
-
     if found := "; ".join(kind_of(config.services[-1]).problems()):
         for copy, original in originals.items():
             found = found.replace(str(copy), str(original))

@@ -1,7 +1,5 @@
 """Prints what a change of a group or a person does to the access of devices."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """`nefia tunnel init`: writes a new tunnel's file, and adds its services to nefia.yaml."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import stat
@@ -10,7 +8,7 @@ from contextlib import ExitStack, suppress
 from ipaddress import ip_interface
 from itertools import count
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -21,11 +19,21 @@ from nefia.cli.hub.gateway_settings import new_gateway, route_lines
 from nefia.cli.hub.new_tunnel import DEFAULT_ADDRESSES, mtu_for_new_hub
 from nefia.cli.hub.wg_easy_options import env_option, variables_option
 from nefia.cli.output import note, show
-
-if TYPE_CHECKING:
-    from nefia.config import Config, ServiceConfig
-    from nefia.config.tunnel.wg_quick import Interface, TunnelFile
-    from nefia.hub.wg_easy.server import Server
+lazy from nefia.base.places import find_config, place_of_config
+lazy from nefia.cli.hub.tunnel.gateway import find_tunnel
+lazy from nefia.cli.paging import all_peers
+lazy from nefia.config import Config, ServiceConfig
+lazy from nefia.config.parsing.reader import yaml_text
+lazy from nefia.config.parsing.writer import with_service_keys, with_services
+lazy from nefia.config.schema.services import WireguardConfig
+lazy from nefia.config.tunnel.template import tunnel_text
+lazy from nefia.config.tunnel.wg_quick import FILE_NAME, Interface, TunnelFile, read_tunnel_file
+lazy from nefia.guard.kinds.link_owner import why_foreign
+lazy from nefia.hub import wg_easy
+lazy from nefia.hub.wg_easy.server import Server
+lazy from nefia.linux.netlink import named_addresses
+lazy from nefia.tls.keystore import replace_file, write_file
+lazy from nefia.tls.tunnel_keys import new_private_key
 
 DIRECTORY = Path("/etc/wireguard")
 FIRST_NAME = "wg0"
@@ -126,11 +134,6 @@ def init(
     NAME is the name of the interface and of the service; the default is wg0. No file is
     overwritten without --replace.
     """
-    from nefia.base.places import find_config, place_of_config
-    from nefia.config.tunnel.template import tunnel_text
-    from nefia.config.tunnel.wg_quick import FILE_NAME
-    from nefia.tls.tunnel_keys import new_private_key
-
     if not FILE_NAME.fullmatch(f"{name}.conf") or not name[0].isalnum():
         raise InvalidArgument("NAME names an interface: at most 15 letters, digits and _.-")
     if nat and no_nat:
@@ -222,9 +225,6 @@ def _require_new(
 
 
 def _require_free_link(name: str, key: str) -> None:
-    from nefia.config.tunnel.wg_quick import TunnelFile
-    from nefia.guard.kinds.link_owner import why_foreign
-
     with suppress(OSError):  # Only root may read a link's key. The daemon looks again.
         if why := why_foreign(name, lambda: TunnelFile(private_key=key)):
             raise Conflict(why, hint="choose another NAME, such as wg1")
@@ -234,13 +234,6 @@ def _replace(
     setup: Setup, name: str, server: Server, port: int, no_nat: bool, endpoint: str, **place: object
 ) -> None:
     """Give wg-easy's identity to a hub on which no device depends. Its old file is kept."""
-    from nefia.cli.hub.tunnel.gateway import find_tunnel
-    from nefia.cli.paging import all_peers
-    from nefia.config.parsing.reader import yaml_text
-    from nefia.config.parsing.writer import with_service_keys
-    from nefia.config.tunnel.template import tunnel_text
-    from nefia.tls.keystore import replace_file, write_file
-
     if any(place.values()):
         raise click.UsageError("--replace keeps the virtual IP and its interface.")
     config = setup.load()
@@ -284,8 +277,6 @@ def _replace(
 def _read_wg_easy(
     source: Path, env: Path | None, variables: Sequence[str], endpoint: str | None
 ) -> Server:
-    from nefia.hub import wg_easy
-
     server = wg_easy.read(source, env, variables)
     if not server.host:
         try:
@@ -299,9 +290,6 @@ def _read_wg_easy(
 
 
 def _hubs(services: Iterable[ServiceConfig]) -> dict[str, TunnelFile]:
-    from nefia.config.schema.services import WireguardConfig
-    from nefia.config.tunnel.wg_quick import read_tunnel_file
-
     return {s.name: read_tunnel_file(s.config) for s in services if isinstance(s, WireguardConfig)}
 
 
@@ -341,8 +329,6 @@ def _free_addresses(
 
 def _own_addresses() -> dict[Interface, str]:
     """Map this machine's addresses to their interfaces."""
-    from nefia.linux.netlink import named_addresses
-
     with suppress(OSError):
         return {address: name for name, _, address in named_addresses()}
     return {}
@@ -389,10 +375,6 @@ def add_services(
     check: Callable[[Config], None] = lambda config: None,
 ) -> Config:
     """Write nefia.yaml and the private `files`, or nothing if they are invalid or fail `check`."""
-    from nefia.config.parsing.reader import yaml_text
-    from nefia.config.parsing.writer import with_services
-    from nefia.tls.keystore import write_file
-
     path = path.resolve()
     beside = path.with_name(f".{path.name}.next")
     before = path.stat() if path.exists() else None

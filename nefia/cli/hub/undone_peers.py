@@ -1,9 +1,6 @@
 """Names, for `config check`, the peers that only a restore by 0.10.0 could still bring back."""
 
-from __future__ import annotations
-
 from base64 import b64decode
-from typing import TYPE_CHECKING
 
 from nefia.api.cluster import SnapshotRecords
 from nefia.base.errors import NefiaError
@@ -11,17 +8,14 @@ from nefia.cli.framework import Setup
 from nefia.cli.old_daemon import status_before_upgrade
 from nefia.cli.paging import all_pages
 from nefia.cli.snapshot import named
-
-if TYPE_CHECKING:
-    from nefia.config import Config
+lazy from nefia.config import Config
+lazy from nefia.config.schema.services import WireguardConfig
+lazy from nefia.state.codec import RECORDS
+lazy from nefia.state.records import TunnelPeer
 
 
 def notes_on_undone_peers(setup: Setup, config: Config) -> list[str]:
     """Ask the daemon that has not been upgraded yet. Its `snapshot_records` has the peers too."""
-    from nefia.config.schema.services import WireguardConfig
-    from nefia.state.codec import RECORDS
-    from nefia.state.records import TunnelPeer
-
     has_tunnel = any(isinstance(each, WireguardConfig) for each in config.services)
     if not has_tunnel or status_before_upgrade(setup) is None:
         return []

@@ -3,8 +3,6 @@
 `tools` has the tools, `models` their schemas, `server` the MCP server, and `runbook` its prompt.
 """
 
-from __future__ import annotations
-
 from importlib.util import find_spec
 from typing import Literal
 

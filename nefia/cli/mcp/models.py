@@ -5,8 +5,6 @@ task, send an event or name a node writes text that an agent reads. So every res
 notice that such text is data, and free text is kept apart in `untrusted`.
 """
 
-from __future__ import annotations
-
 import json
 from functools import reduce
 from operator import or_

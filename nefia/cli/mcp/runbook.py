@@ -1,7 +1,5 @@
 """The texts that tell an agent what nefia is and how to diagnose a cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 

@@ -1,7 +1,5 @@
 """The MCP server on stdio: registers the tools, and reports their errors to the agent."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable, Container
 from functools import partial

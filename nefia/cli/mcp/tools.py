@@ -1,7 +1,5 @@
 """The MCP tools. Each sends admin requests to the daemon, as the command line does."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from inspect import Parameter, Signature

@@ -5,8 +5,6 @@ own ssh connection, and reports the directory in which it has ended. So a `cd /s
 still applies to the next, even on another node.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress

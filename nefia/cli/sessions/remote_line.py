@@ -10,8 +10,6 @@ Each shell gets its script in the variable `_N`. As an argument, the script woul
 `pgrep -f NAME` find that shell, and `pkill -f NAME` kill it.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ The *report* is what the script on the host (`remote_line`) prints between two c
 marker: usually the directory in which the command has ended. The user sees all the rest.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import select

@@ -4,8 +4,6 @@ A worker with `--retry-on` finishes a task whose command has failed, and keeps t
 result. So the state alone does not tell which tasks have failed.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import time

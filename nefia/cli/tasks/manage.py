@@ -1,7 +1,5 @@
 """The commands of `nefia queue` that claim, answer, show and manage tasks."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """`nefia queue push --wait`: follows tasks until they have finished, and prints their results."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Iterator, Sequence

@@ -4,8 +4,6 @@ A timer on every node may push the same nightly job. Each push has the period's 
 in `backup@2026-12-22`, and the queue takes only one task for a key. So the job runs once.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from dataclasses import dataclass

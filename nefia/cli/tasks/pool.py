@@ -5,8 +5,6 @@ commands that still run are stopped, and their tasks returned. At the timeout th
 even if no daemon has taken the last reports. Those tasks return when their leases expire.
 """
 
-from __future__ import annotations
-
 import logging
 import signal
 import threading

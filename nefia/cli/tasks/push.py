@@ -4,8 +4,6 @@
 push often, so what only an option needs is imported late.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import time
@@ -35,6 +33,8 @@ from nefia.cli.tasks.periods import (
     may_be_summer_hour,
     summer_hour,
 )
+lazy from nefia.cli.retries import through_failover
+lazy from nefia.cli.tasks.outcomes import show_outcome, show_outcomes
 
 Push: TypeAlias = api.QueuePush | api.QueuePushMany
 
@@ -166,8 +166,6 @@ def push(setup: Setup, /, batch: Any, wait: bool, **params: Any) -> int:
     if isinstance(request, api.QueuePushMany):
         ids = [task.id for task in answer.result.tasks]
         if wait:
-            from nefia.cli.tasks.outcomes import show_outcomes
-
             return show_outcomes(setup, ids, began)
         show(answer, *ids)
         return 0
@@ -175,8 +173,6 @@ def push(setup: Setup, /, batch: Any, wait: bool, **params: Any) -> int:
     if not answer.result.changed:
         note(f"Task {task_id} has this key already; nothing was changed.")
     if wait:
-        from nefia.cli.tasks.outcomes import show_outcome
-
         return show_outcome(setup, task_id, began)
     show(answer, task_id)
     return 0
@@ -320,6 +316,5 @@ def _lost_to_summer_time(task: api.Task) -> Conflict:
 def _send(setup: Setup, request: Push, is_retried: bool, request_id: str = "") -> Answer[Any]:
     if not is_retried:
         return setup.answer(request)
-    from nefia.cli.retries import through_failover
 
     return through_failover(setup, request, request_id)

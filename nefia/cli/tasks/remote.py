@@ -14,8 +14,6 @@ killed or the host reboots, so unlike a file with a pid, a stale mark never pass
 The reports are in the output, each between two copies of a random marker.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Collection
 from hashlib import blake2b

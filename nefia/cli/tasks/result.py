@@ -1,7 +1,5 @@
 """The result that `nefia queue work` stores, and that `nefia queue push --wait` reads."""
 
-from __future__ import annotations
-
 import msgspec
 
 from nefia.api.queue import DROPPED, Task, is_lease_expiry

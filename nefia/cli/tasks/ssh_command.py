@@ -10,8 +10,6 @@ itself (`ssh_connections`). The ssh for a `ProxyJump` gets none of the command's
 operator's.
 """
 
-from __future__ import annotations
-
 import getopt
 import glob
 import os

@@ -5,8 +5,6 @@ attempt at a time. So stopping an attempt cuts off no other. A connection is kep
 command has ended cleanly. After anything else it is closed, as it would be without sharing.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import tempfile

@@ -6,8 +6,6 @@ command then gets SIGTERM, and SIGKILL after a grace period. The attempt lasts u
 process group is empty, so it includes work in the background.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import math

@@ -1,7 +1,5 @@
 """Tells whoever waits for a task that no worker serves it, as after a mistyped `--queue`."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from datetime import datetime

@@ -1,13 +1,11 @@
 """`nefia queue work`: its options. `pool` runs the workers, and `task_command` each task."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket
 from contextlib import nullcontext
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -17,9 +15,12 @@ from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import duration, streaming
 from nefia.cli.output import note
 from nefia.guard import STOP_TIMEOUT
-
-if TYPE_CHECKING:
-    from nefia.admin.typed_client import Client
+lazy from nefia.admin.typed_client import Client
+lazy from nefia.admin.worker import Worker
+lazy from nefia.cli.tasks.pool import Pool
+lazy from nefia.cli.tasks.ssh_command import SshCommand
+lazy from nefia.cli.tasks.ssh_connections import Connections
+lazy from nefia.cli.tasks.task_command import Secrets, TaskCommand
 
 MAX_CONCURRENCY = 64
 """Each worker keeps a connection to the daemon, which limits their number."""
@@ -141,13 +142,6 @@ def work(setup: Setup, /, command: tuple[str, ...], **options: Any) -> None:
     On SIGTERM or Ctrl-C, running commands may finish. Those that still run a second before
     --stop-timeout is over, or at a second signal, are stopped and their tasks returned.
     """
-    from nefia.admin.typed_client import Client
-    from nefia.admin.worker import Worker
-    from nefia.cli.tasks.pool import Pool
-    from nefia.cli.tasks.ssh_command import SshCommand
-    from nefia.cli.tasks.ssh_connections import Connections
-    from nefia.cli.tasks.task_command import Secrets, TaskCommand
-
     if not options["queue"]:  # The cause is often an unset shell variable.
         raise click.UsageError("--queue must not be empty.")
     if options["unordered"] and not options["is_ssh"]:

@@ -1,7 +1,5 @@
 """Notes on a project that can run, but probably not as it was meant to."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from nefia.base.text import format_duration, parse_duration

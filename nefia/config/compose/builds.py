@@ -4,8 +4,6 @@ Suppose that a part has `build: web`, and that `files:` lists that directory. Th
 code and pushes. nefia builds nothing, so the project would restart with the old code.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Collection, Iterable, Iterator

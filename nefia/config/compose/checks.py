@@ -5,8 +5,6 @@ such as an image that is yet to be pulled, is only noted there. A push is refuse
 either makes the node ineligible.
 """
 
-from __future__ import annotations
-
 import base64
 import zlib
 from collections.abc import Iterator, Sequence

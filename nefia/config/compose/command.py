@@ -4,8 +4,6 @@ A variable of an operator's shell or of the daemon must not reach Compose. Other
 read another project than the start.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import pwd

@@ -4,8 +4,6 @@ A project is looked at every second, which the command `docker` would make too c
 system's own socket is used: the containers of any other daemon could not be fenced from here.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import socket

@@ -4,8 +4,6 @@ Docker first runs a check one `interval` after the start. With `interval: 5m`, a
 it, the start of a sound project would time out on every machine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cache
 

@@ -5,8 +5,6 @@ Each version of Compose adds keys, and some of them run programs outside the pro
 listed here. A key may join a list once a trial shows that it works inside the fence.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping
 from pathlib import PurePath

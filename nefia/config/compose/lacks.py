@@ -4,8 +4,6 @@ Compose looks for most of it only at `up`. A standby that lacks a network would 
 fail in the failover.
 """
 
-from __future__ import annotations
-
 import glob
 import os
 import shlex

@@ -5,8 +5,6 @@ copy on the next leader, and nothing would look wrong. So the operator has to de
 place, in `data`, `shared_data` or `accept_local_data`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator

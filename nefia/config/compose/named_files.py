@@ -5,8 +5,6 @@ file, a failover brings the old password back. Compose's answer no longer says w
 this module follows the references in the YAML itself. It judges nothing: Compose does.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Iterator

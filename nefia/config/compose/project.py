@@ -1,7 +1,5 @@
 """Reads a project by asking `docker compose config`. The answer has secrets."""
 
-from __future__ import annotations
-
 import os
 import re
 import time

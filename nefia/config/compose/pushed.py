@@ -4,8 +4,6 @@ Like a service's `validate`, the check runs as a process of its own, which sees 
 their real paths. So it also finds the files that a project includes, pushed or not.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Works out what file sets would change on this machine, and creates the new entries."""
 
-from __future__ import annotations
-
 import grp
 import os
 import pwd

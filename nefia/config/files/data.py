@@ -12,8 +12,6 @@ database lies beside the code. It is then *mixed*, and each entry in it is judge
 the user cannot write is code.
 """
 
-from __future__ import annotations
-
 import grp
 import os
 import pwd

@@ -1,7 +1,5 @@
 """Completes a service's own files with those that these files name."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import cast
 

@@ -4,8 +4,6 @@ Such a user can replace any name there by a symlink at any moment. So `resolve` 
 links that nobody else can change, and all else goes through `opened`, which follows none.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

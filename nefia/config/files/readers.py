@@ -6,8 +6,6 @@ that leads into it. Its directories hold other files too, so they stay as they a
 copy of the key gets the mode 0640 and the group ssl-cert.
 """
 
-from __future__ import annotations
-
 import grp
 import os
 import pwd

@@ -1,7 +1,5 @@
 """Reads the `files:` of the services. The daemon's sandbox allows that, so no writer is needed."""
 
-from __future__ import annotations
-
 import grp
 import os
 import pwd

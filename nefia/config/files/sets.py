@@ -8,8 +8,6 @@ directories /etc, /etc/app and /srv, and the link from /etc/app/tls to /srv/tls.
 The fields are part of the formats of pushes and backups.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import stat

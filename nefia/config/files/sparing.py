@@ -6,8 +6,6 @@ node that catches up and a restore install such a version through `spare`, which
 this machine as it is.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import islice

@@ -4,8 +4,6 @@ Any change of a file's content, owners, mode or ACL sets its ctime, and so does 
 in a directory. So one `stat` of each entry tells whether an earlier result still holds.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import time

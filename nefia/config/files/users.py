@@ -1,7 +1,5 @@
 """Works out which services use a path of `files:`, since only one of them needs to list it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from pathlib import PurePath

@@ -4,8 +4,6 @@
 new files appear at their final paths while the machine's own files stay untouched.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 import threading

@@ -6,8 +6,6 @@ own it builds a root directory in memory: the changed entries are created there,
 above them are imitated, and everything else is a bind mount of the original.
 """
 
-from __future__ import annotations
-
 import ctypes
 import grp
 import os

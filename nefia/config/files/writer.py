@@ -6,8 +6,6 @@ nefia.yaml and the pinned operator key itself, and takes paths and validators on
 whose signature it has verified. A daemon that runs without its unit does the same in a thread.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import socket
@@ -37,6 +35,7 @@ from nefia.config.service_files import current_text, directory_of
 from nefia.state.records import Statement
 from nefia.tls.keystore import write_file
 from nefia.tls.operator_key import format_public_key, require_pin, require_signed
+lazy from nefia.config.compose.pushed import check_projects
 
 SOCKET = Path("/run/nefia-files.sock")
 RECORD = "files.json"
@@ -205,8 +204,6 @@ def perform(config: Config, request: Request, records: Path) -> list[str]:
 def _check_projects(config: Config, plan: PushPlan, changes: Sequence[Change]) -> None:
     """Only a check does this. A node that catches up without an image becomes ineligible."""
     if any(sections_of_projects(plan.services())):
-        from nefia.config.compose.pushed import check_projects
-
         pushed = services_in_text(config, plan.text)
         present = services_in_text(config, current_text(config))
         check_projects(pushed, present, plan.file_sets, changes)

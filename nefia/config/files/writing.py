@@ -5,8 +5,6 @@ the earlier ones are undone. After a crash each file is whole, and installing ag
 rest. Nothing is written in place, so no hard link leads to another file.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import stat

@@ -1,7 +1,5 @@
 """Reads what a portal needs of its machine: its certificate, its client secret and its account."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import shlex
@@ -22,6 +20,7 @@ from nefia.base.text import ip_of, printable
 from nefia.config.parsing.reactor_files import server_context
 from nefia.config.schema.portal import ACCOUNT, PROXY_SOCKET, PortalConfig
 from nefia.tls import keystore
+lazy from nefia.tls.certificates import describe, parse_certificates, untrusted
 
 MAX_SHOWN_NAMES = 5
 CLOCK_TOLERANCE = timedelta(hours=1)
@@ -45,8 +44,6 @@ class Certificate:
 
 def read_certificate(path: Path) -> Certificate:
     """Return the server's own certificate from a chain in PEM. Raises NefiaError."""
-    from nefia.tls.certificates import describe, parse_certificates, untrusted
-
     try:
         chain = parse_certificates(keystore.read_file(path))
         first, last = untrusted(lambda: (describe(chain[0]), describe(chain[-1])))

@@ -3,15 +3,15 @@
 No message quotes their content, because errors reach the log and the replicated history.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Callable
 from fnmatch import fnmatchcase
 from itertools import pairwise, takewhile
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
+lazy import ssl
+lazy from ssl import SSLContext
 
 from nefia.base.encodings import GARBLED, TYPOGRAPHIC_QUOTES, ZERO_WIDTH, invisible_character
 from nefia.base.errors import InvalidConfiguration, NefiaError, Permission, TLSFailed
@@ -27,9 +27,6 @@ from nefia.config.schema.keys import values_of
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.reactor import HEADER_VALUE, MAX_HEADERS, ReactorConfig, why_no_header
 from nefia.tls import keystore
-
-if TYPE_CHECKING:
-    from ssl import SSLContext
 
 MIN_SECRET_CHARACTERS = 16
 MAX_TOKENS = 10_000
@@ -259,7 +256,6 @@ def server_context(config: ReactorConfig | PortalConfig) -> SSLContext | None:
     """
     if config.tls_cert_file is None or config.tls_key_file is None:
         return None
-    import ssl
 
     certificates = _read_pem(config.tls_cert_file, "tls_cert_file", "certificate")
     key = _read_pem(config.tls_key_file, "tls_key_file", "private key")

@@ -4,14 +4,18 @@ The file is read as YAML nodes, not as Python values, because a node knows its l
 duplicate keys remain visible.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn, assert_never
+from typing import Any, NoReturn, assert_never
+lazy from difflib import get_close_matches
+
+lazy from ruamel.yaml import YAML
+lazy from ruamel.yaml.error import MarkedYAMLError
+lazy from ruamel.yaml.nodes import MappingNode, Node, ScalarNode, SequenceNode
+lazy from ruamel.yaml.reader import ReaderError
 
 from nefia.base.encodings import TYPOGRAPHIC_QUOTES, NotText, decode_text, invisible_character
 from nefia.base.errors import InvalidConfiguration, Permission
@@ -33,10 +37,6 @@ from nefia.config.schema.keys import (
     shown,
 )
 from nefia.config.schema.top_level import KINDS, Config
-
-if TYPE_CHECKING:
-    from ruamel.yaml.error import MarkedYAMLError
-    from ruamel.yaml.nodes import Node
 
 MAX_CONFIG_BYTES = 64 * 1024
 
@@ -141,10 +141,6 @@ def _fail_on_syntax(text: str, error: MarkedYAMLError, report: Report) -> NoRetu
 
 def _compose(text: str, report: Report) -> Node | None:
     """Return the root node of the only document, or None if it is empty."""
-    from ruamel.yaml import YAML
-    from ruamel.yaml.error import MarkedYAMLError
-    from ruamel.yaml.reader import ReaderError
-
     yaml = YAML(typ="rt", pure=True)
     yaml.composer.warn_double_anchors = False
     _bound_depth(yaml.composer)
@@ -204,8 +200,6 @@ def _pairs(
     node: Node, key: str, settings: dict[str, Setting], report: Report
 ) -> Iterator[tuple[str, Node]]:
     """Yield each known key of a section once, with the node of its value."""
-    from ruamel.yaml.nodes import MappingNode, ScalarNode
-
     if _is_null(node):
         return
     if not isinstance(node, MappingNode):
@@ -243,7 +237,6 @@ def _intended(key: str, known: Iterable[str]) -> str:
     """For a key with odd characters, return the closest `known` key. A plain key stays."""
     if _odd_character(key) is None:
         return printable(key)
-    from difflib import get_close_matches
 
     plain = printable(re.sub("[^!-~]", "", key))
     return next(iter(get_close_matches(plain, known, n=1)), plain or "?")
@@ -261,8 +254,6 @@ def _why_no_section(node: Node, word: str, *, is_secret: bool = False) -> str:
 
 def _value(kind: AnyKind, node: Node, key: str, report: Report) -> object:
     """Convert a node. Raises ValueError if this value itself is invalid."""
-    from ruamel.yaml.nodes import SequenceNode
-
     match kind:
         case Section(of):
             return _section(of, node, key, report)
@@ -307,8 +298,6 @@ def _named_values(
     kind: Pairs, node: Node, key: str, report: Report
 ) -> Iterator[tuple[str, object]]:
     """Yield the user-chosen names of a mapping with their values. Invalid ones are reported."""
-    from ruamel.yaml.nodes import MappingNode, ScalarNode
-
     if _is_null(node):
         return
     if not isinstance(node, MappingNode):
@@ -353,8 +342,6 @@ def _items(node: Node, limit: int, key: str, report: Report) -> Iterator[tuple[s
 
 def _variant(kind: Variants, node: Node, key: str, report: Report) -> Values:
     """Parse a section whose class is chosen by its `by` key. Without that, nothing is checked."""
-    from ruamel.yaml.nodes import MappingNode
-
     name = _joined(key, kind.by)
     wanted = f"write one of {', '.join(kind.classes)}"
     if not (isinstance(node, MappingNode) or _is_null(node)):
@@ -380,8 +367,6 @@ def _entries(node: Node, depth: int = 0) -> list[tuple[Node, Node]]:
     The mapping's own keys win, then those that are merged first. The result is stored in the node,
     so a mapping that is merged many times is expanded only once.
     """
-    from ruamel.yaml.nodes import MappingNode, SequenceNode
-
     entries: list[tuple[Node, Node]] = []
     merged: list[Node] = []
     for name, value in node.value:
@@ -424,8 +409,6 @@ def _refuse_paste_errors(unquoted: str, kind: Kind) -> None:
 
 
 def _elements(node: Node) -> list[Node]:
-    from ruamel.yaml.nodes import SequenceNode
-
     if _is_null(node):
         return []
     if not isinstance(node, SequenceNode):
@@ -436,8 +419,6 @@ def _elements(node: Node) -> list[Node]:
 
 def _scalar(node: Node, kind: Kind) -> Scalar:
     """Return the Python value of a scalar node. Raises ValueError for any other node."""
-    from ruamel.yaml.nodes import ScalarNode
-
     if _is_null(node):
         raise InvalidValue(f"has no value; write one ({kind.description})")
     if not isinstance(node, ScalarNode):
@@ -460,8 +441,6 @@ def _is_null(node: Node) -> bool:
 
 
 def _describe_node(node: Node) -> str:
-    from ruamel.yaml.nodes import MappingNode, SequenceNode
-
     match node:
         case MappingNode():
             return "a section"
@@ -476,8 +455,6 @@ def _joined(key: str, name: str) -> str:
 
 def _suggest_key(name: str, settings: dict[str, Setting], report: Report) -> str:
     """Suggest a key: the same name elsewhere, a similar one here, or a similar one elsewhere."""
-    from difflib import get_close_matches
-
     if report.subject != MAIN_FILE:
         return f"the keys here are {', '.join(settings)}"
     if name in settings_of(Config):

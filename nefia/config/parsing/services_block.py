@@ -4,8 +4,6 @@ Everything outside that block stays as it is, byte for byte. Inside it, the node
 and its interface names. The functions take and return text, and raise ruamel.yaml's errors.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from functools import lru_cache, partial

@@ -4,8 +4,6 @@ To ruamel.yaml, 01234, 001234 and +1234 are one number. A service gets each as i
 whatever compares or rewrites nefia.yaml has to tell them apart.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from attrs import field, frozen

@@ -3,19 +3,19 @@
 The functions take and return text. ruamel.yaml preserves comments, quotes and the order of keys.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from io import StringIO
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy from ruamel.yaml import YAML
+lazy from ruamel.yaml.comments import CommentedMap
+lazy from ruamel.yaml.util import load_yaml_guess_indent
 
 from nefia.base.encodings import decode_text
 from nefia.config.schema.keys import PATH, Items, Section, Variants, settings_of
 from nefia.config.schema.top_level import Config
-
-if TYPE_CHECKING:
-    from ruamel.yaml import YAML
+lazy from nefia.config.parsing.spelling import parser
 
 SHARED_KEYS = (
     "session_ttl_minutes",
@@ -146,11 +146,6 @@ def _paths_in(section: Any, of: type) -> Iterator[tuple[Any, str]]:
 
 def load_document(text: str) -> tuple[YAML, Any]:
     """Return a parser that indents lists as `text` does, and the parsed document."""
-    from ruamel.yaml.comments import CommentedMap
-    from ruamel.yaml.util import load_yaml_guess_indent
-
-    from nefia.config.parsing.spelling import parser
-
     yaml = parser()
     yaml.preserve_quotes = True
     yaml.width = LONG_LINE

@@ -5,8 +5,6 @@ log, since the files hold secrets. An encoded bundle is one byte for its format,
 MessagePack.
 """
 
-from __future__ import annotations
-
 import os
 from hashlib import sha256
 from pathlib import Path

@@ -11,8 +11,6 @@ An empty result means that the push changes nothing, so other modules also use `
 compare.
 """
 
-from __future__ import annotations
-
 import difflib
 import json
 import os

@@ -4,8 +4,6 @@
 services and files into a *draft*, and refuses the push unless the draft has that digest.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

@@ -5,8 +5,6 @@ leaked secret back. nefia does not guess what a secret is: anything counts that 
 The command decides this from the bundles alone, since the daemon must not choose what is signed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from attrs import field, frozen

@@ -8,8 +8,6 @@ The daemon writes all of this, and faces the network. So only the operator's sig
 version trustworthy, and what a push has overwritten has none.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -7,8 +7,6 @@ Each state of the files is a `PushPlan`. `describe(a, b)` is empty if installing
 change nothing.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from attrs import evolve

@@ -5,8 +5,6 @@ the disk. If no earlier push had that content, only this copy in memory can put 
 for a rollback. The copy also tells whether the files on disk still need a reload.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

@@ -9,8 +9,6 @@ standby's settings and single files do not count: no service runs on them, and a
 for their drift.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Works out which services a version changes, since its trial is about those alone."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any, Self
 

@@ -6,8 +6,6 @@ configuration directory are moved below this node's. `PushPlan.present` puts the
 disk now into the same form, so that the two can be compared.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Warns of the changes to a portal's `openid` block that decide who has access."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any
 

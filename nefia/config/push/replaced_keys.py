@@ -7,8 +7,6 @@ A machine may also have a wg0.conf of its own, which nefia does not manage. A pu
 name would destroy its key, so that push is refused too.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from pathlib import Path

@@ -4,8 +4,6 @@ Two things are not rolled back: a hub's key that was replaced since, and the ale
 command signs the result and the daemon builds it again, so both must get the same bytes.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

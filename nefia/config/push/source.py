@@ -3,8 +3,6 @@
 This is a module of its own, so that a daemon without TLS can import it without the code for pushes.
 """
 
-from __future__ import annotations
-
 from attrs import frozen
 
 

@@ -10,8 +10,6 @@ nefia.yaml. So the daemon always starts with all files of one version.
 Beside each bundle that belongs to the history is a small file that describes it (`history`).
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

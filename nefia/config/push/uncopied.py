@@ -10,8 +10,6 @@ But /opt/shop also has the program's log, which is meant to differ. One rule tel
 or settings. Nor has it written a file that two servers have alike, since it runs on one at a time.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

@@ -1,7 +1,5 @@
 """The keys of `kind: compose`: a Docker Compose project that only the leader runs."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator
 from typing import Any

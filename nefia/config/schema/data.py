@@ -1,7 +1,5 @@
 """The keys with which a service says where its data is."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from attrs import field, frozen

@@ -1,7 +1,5 @@
 """The keys that grant queues and keys, in a service and in `worker_socket:`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from attrs import field, frozen

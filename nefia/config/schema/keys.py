@@ -4,12 +4,11 @@ A `Kind` converts a YAML scalar into a Python value. Types are strict: `500` is 
 `yes` is not true. A section is a frozen class, and metadata on its fields makes them keys.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
+lazy from ipaddress import IPv4Address
 
 from attrs import field, fields, frozen, has
 
@@ -24,10 +23,6 @@ from nefia.base.text import (
     printable,
     quoted,
 )
-
-if TYPE_CHECKING:
-    from ipaddress import IPv4Address
-
 
 _VARIABLE = re.compile(r"(?:^|/)\$[A-Z{]")
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,31}")

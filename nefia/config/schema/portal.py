@@ -1,7 +1,5 @@
 """The keys of `kind: portal`: the web pages on which people get and manage their VPN access."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Final, Literal

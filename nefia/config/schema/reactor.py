@@ -4,8 +4,6 @@ A rule has a `match` and a list of actions to `do`. Text in an action is a templ
 `${host}` or `${data.disk.mount}` stands for a field of the event, and `$$` for a dollar sign.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

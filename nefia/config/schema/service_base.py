@@ -1,10 +1,9 @@
 """The keys that every kind of service has."""
 
-from __future__ import annotations
-
 import re
 from pathlib import PurePath
 from typing import ClassVar, NamedTuple, Self
+lazy from urllib.parse import urlsplit
 
 from attrs import field, frozen
 
@@ -47,8 +46,6 @@ SCRATCH = ("/tmp", "/var/tmp", "/dev", "/proc", "/run", "/var/log", "/var/cache"
 
 
 def _url(raw: Scalar) -> str:
-    from urllib.parse import urlsplit
-
     try:
         if isinstance(raw, str) and re.fullmatch(r"https?://[!-~]+", raw):
             parts = urlsplit(raw)

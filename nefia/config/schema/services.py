@@ -1,13 +1,12 @@
 """The kinds of service, with the keys of wireguard, address, command and hook."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from itertools import pairwise
 from os.path import basename
 from pathlib import Path
 from typing import Self, TypeAlias, get_args
+lazy import ipaddress
 
 from attrs import evolve, field, fields, frozen
 
@@ -75,8 +74,6 @@ def _interface(raw: Scalar) -> str:
 
 
 def _ip(raw: Scalar) -> str:
-    import ipaddress
-
     try:
         if isinstance(raw, str):
             return str(ipaddress.ip_address(raw))
@@ -86,8 +83,6 @@ def _ip(raw: Scalar) -> str:
 
 
 def _ip_with_prefix(raw: Scalar) -> str:
-    import ipaddress
-
     try:
         if isinstance(raw, str) and "/" in raw:
             return str(ipaddress.ip_interface(raw))
@@ -99,8 +94,6 @@ def _ip_with_prefix(raw: Scalar) -> str:
 
 
 def _destination(raw: Scalar) -> str:
-    import ipaddress
-
     try:
         if isinstance(raw, str) and "%" not in raw:
             return raw if raw == DEFAULT_ROUTE else str(ipaddress.ip_network(raw))

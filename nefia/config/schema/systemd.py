@@ -1,7 +1,5 @@
 """The keys of `kind: systemd`: a systemd unit that only the leader runs."""
 
-from __future__ import annotations
-
 import re
 
 from attrs import field, frozen

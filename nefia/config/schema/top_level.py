@@ -4,8 +4,6 @@ These classes are the only definition of the keys: the parser, the checks and
 docs/reference/configuration.md are all derived from them.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 
@@ -38,6 +36,7 @@ from nefia.config.schema.services import KINDS as KINDS
 from nefia.config.schema.services import ServiceConfig as ServiceConfig
 from nefia.raft.priority import DEFAULT_PRIORITY, MAX_PRIORITY, MIN_PRIORITY
 from nefia.tls.keystore import TlsFiles
+lazy from nefia.api.remarks import MachineFault, Notice, StatusWarning, declared
 
 MAX_SERVICES = 128
 MAX_PEERS = 100
@@ -320,8 +319,6 @@ class WorkerSocketConfig:
 def _warning_code(raw: Scalar) -> str:
     # The guard imports this module, and parses no file.
     from difflib import get_close_matches
-
-    from nefia.api.remarks import MachineFault, Notice, StatusWarning, declared
 
     kinds = declared(MachineFault) | declared(StatusWarning) | declared(Notice)
     codes = [code for code, kind in kinds.items() if kind.alerts or kind.level == "warning"]

@@ -7,8 +7,6 @@
 The header is optional, and the separator may also be a semicolon or a tab.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

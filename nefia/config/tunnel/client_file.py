@@ -1,7 +1,5 @@
 """Makes a client's configuration for wg-quick(8) and the apps."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from ipaddress import ip_network
 from typing import Any, Protocol

@@ -6,8 +6,6 @@ hub's address. Conversely, a private name server can be reached only through the
 a route.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from ipaddress import collapse_addresses, ip_network

@@ -10,8 +10,6 @@ secrets. With both keys in one file, no failover can find a node that has only t
 comment also marks the former key, so that no push puts it in force again.
 """
 
-from __future__ import annotations
-
 import re
 
 from attrs import frozen

@@ -6,8 +6,6 @@ which peers were moved instead:
     # Moved to the cluster: 8Fq0...=
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 

@@ -4,8 +4,6 @@ Such a gateway masquerades its clients as the leader's own address. That address
 failover, so the connections end. `nat_source` names a virtual IP to send from instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import takewhile
 

@@ -5,8 +5,6 @@
 # friendly_name=peer_mira     linuxserver        # mira                 by hand
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections import Counter

@@ -1,7 +1,5 @@
 """Relates a tunnel's file to the rest of the machine: key files and competing routes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The text of a new tunnel's file, as `nefia tunnel init` writes it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from nefia.config.tunnel.wg_quick import Interface

@@ -4,8 +4,6 @@ Messages name a line by its number and never quote it, since it may hold a secre
 is a predicate, such as "has too many peers", that the caller puts after the file's path.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 from collections import defaultdict

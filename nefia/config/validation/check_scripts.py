@@ -4,8 +4,6 @@ With keepalived, a check script often forces a failover by running `systemctl st
 nefia looks only at the script's exit status, so that line would move nothing.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 

@@ -4,11 +4,10 @@ A finding about a key that already has an error is dropped, so that one slip giv
 Without these checks, an error in a service would show only at the first failover.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator
 from functools import partial
+lazy import grp
 
 from nefia.config.kinds import checks_of
 from nefia.config.report import Report
@@ -53,8 +52,6 @@ def check(config: Config, report: Report, *, is_root: bool, further: Iterable[Ch
 
 
 def check_socket_groups(config: Config) -> Iterator[Finding]:
-    import grp
-
     groups = {"admin_group": config.admin_group, "worker_socket.group": config.worker_socket.group}
     for key, group in groups.items():
         if group is None:

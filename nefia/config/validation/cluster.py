@@ -1,7 +1,5 @@
 """Checks of the `cluster:` section: identity, timeouts, peers and mTLS files."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Iterator
 from pathlib import Path
@@ -12,6 +10,7 @@ from nefia.base.text import format_duration, is_loopback, parse_address
 from nefia.config.kinds import kind_of
 from nefia.config.schema.top_level import ClusterConfig, Config, tls_files
 from nefia.config.validation.findings import Finding, Messages, duplicates
+lazy from nefia.tls.credentials import load_credentials
 
 MIN_STOP_BUDGET = 0.2
 """The least time, in seconds, between the end of a lease and the earliest possible successor. The
@@ -164,8 +163,6 @@ def check_tls(config: Config) -> Iterator[Finding]:
 
 def _credentials(cluster: ClusterConfig) -> Iterator[Finding]:
     """Check the files' content: that peers would accept it, and that the key is private."""
-    from nefia.tls.credentials import load_credentials
-
     try:
         load_credentials(tls_files(cluster), cluster.node_id)
     except TLSFailed as error:

@@ -1,7 +1,5 @@
 """The checks of `kind: compose`. Those that ask Docker import `config.compose` only when needed."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
@@ -11,6 +9,12 @@ from nefia.config.schema.compose import ComposeConfig
 from nefia.config.schema.top_level import Config
 from nefia.config.validation.data import no_data_key
 from nefia.config.validation.findings import Finding, services_of_kind
+lazy from nefia.config.compose import builds, named_files
+lazy from nefia.config.compose.advice import notes_on
+lazy from nefia.config.compose.checks import image_digests, namesakes, obstacles_of
+lazy from nefia.config.compose.command import ProjectInvalid
+lazy from nefia.config.compose.local_data import directory_of, likely_places
+lazy from nefia.config.compose.project import recent_project
 
 _CONTAINERS_FORGET = "A container's own files are wiped at each start, so its data needs a volume"
 
@@ -32,52 +36,35 @@ def check_declared(config: Config) -> Iterator[Finding]:
     """Refuse a project without a key for data. Its containers may store data in no volume."""
     for number, service in services_of_kind(config, ComposeConfig):
         if not service.has_data_key:
-            from nefia.config.compose.local_data import likely_places
-
             yield no_data_key(number, service, likely_places(service), _CONTAINERS_FORGET)
 
 
 def obstacles(service: ComposeConfig, config: Config) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """Return the project's mistakes, and what this machine lacks for it. Blocks."""
-    from nefia.config.compose.checks import namesakes, obstacles_of
-
     found = obstacles_of(service)
     return (*found.mistakes, *namesakes(service, config.services)), found.lacks
 
 
 def advice(config: Config) -> Iterator[str]:
-    from nefia.config.compose.advice import notes_on
-    from nefia.config.compose.command import ProjectInvalid
-    from nefia.config.compose.project import recent_project
-
     for _, service in services_of_kind(config, ComposeConfig) if config.cluster.may_lead else ():
         with suppress(ProjectInvalid):  # That is among its obstacles.
             yield from notes_on(service, recent_project(service))
 
 
 def images(service: ComposeConfig) -> Iterator[tuple[str, object]]:
-    from nefia.config.compose.checks import image_digests
-
     return image_digests(service)
 
 
 def unbuilt(service: ComposeConfig, changed: Collection[str]) -> Iterator[str]:
-    from nefia.config.compose import builds
-
     return builds.unbuilt(service, changed)
 
 
 def with_named_files(service: ComposeConfig, may_copy: Callable[[str], bool]) -> ComposeConfig:
-    from nefia.config.compose import named_files
-
     return named_files.with_named_files(service, may_copy)
 
 
 def compared_files(service: ComposeConfig) -> Iterator[str]:
     """Yield the bind mounts that are read-only, and the directories that images are built from."""
-    from nefia.config.compose.command import ProjectInvalid
-    from nefia.config.compose.project import recent_project
-
     with suppress(ProjectInvalid):
         project = recent_project(service)
         yield from (each.source for each in project.binds if each.read_only)
@@ -86,6 +73,4 @@ def compared_files(service: ComposeConfig) -> Iterator[str]:
 
 
 def data_directory(service: ComposeConfig, name: str, creates: bool) -> str | None:
-    from nefia.config.compose.local_data import directory_of
-
     return directory_of(service, name, creates)

@@ -1,7 +1,5 @@
 """Checks the keys in which the services say where their data is."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from os.path import isabs
 from pathlib import PurePath

@@ -1,7 +1,5 @@
 """The result of a check, and helpers that the checks share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import TypeAlias
 

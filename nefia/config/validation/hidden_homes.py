@@ -3,8 +3,6 @@
 The daemon then finds no such program, although the operator's shell does.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import subprocess

@@ -4,8 +4,6 @@ iptables accepts `-o eth0` on a machine whose link is `ens18`. The tunnel starts
 never matches. Only plain commands that always run are read: no variable, condition or script.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -4,8 +4,6 @@ Debian puts a machine's own name into /etc/hosts as 127.0.1.1. Other machines lo
 elsewhere and get the real address, at which nothing listens.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Sequence
 

@@ -1,7 +1,5 @@
 """Checks that only root can change the files that determine what root's daemon runs."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

@@ -7,8 +7,6 @@ Each `_of_...` function yields pairs: the keys involved, separated by spaces, an
 the first of those keys.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from nefia.api.remarks.portal import PortalPortUnprotected

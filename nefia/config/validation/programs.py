@@ -6,8 +6,6 @@ checks that only root can change these programs, and `config check` names the mi
 The search is best effort: it cannot see what a program runs by itself, or what a variable holds.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

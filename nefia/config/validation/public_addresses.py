@@ -1,8 +1,6 @@
 """Finds what would cross the internet in plain text: Raft, on a node that has not decided on mTLS,
 and the Reactor's tokens."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from ipaddress import ip_address
@@ -15,6 +13,7 @@ from nefia.config.schema.service_base import ServiceBase
 from nefia.config.schema.top_level import ClusterConfig, Config
 from nefia.config.validation.findings import Finding
 from nefia.config.validation.loopback_names import LookUp, system_look_up
+lazy from nefia.linux.netlink import named_addresses
 
 
 def check_public_addresses(config: Config) -> Iterator[Finding]:
@@ -60,8 +59,6 @@ def of_reactor(
 
 def _addresses_of(host: str, services: Iterable[ServiceBase]) -> list[str]:
     """Return the addresses that a listener on `host` has on the leader. `::` takes only IPv6."""
-    from nefia.linux.netlink import named_addresses
-
     ip = ip_of(host)
     if ip is None or not ip.is_unspecified:
         return system_look_up(host)

@@ -1,7 +1,5 @@
 """Checks of the Reactor: its files and its rules."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from fnmatch import fnmatchcase
 

@@ -4,14 +4,13 @@ Anyone who can write to a parent directory can replace a file. So, as sshd does,
 every directory and symlink on the path.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shlex
 import stat
 from collections.abc import Iterator
 from pathlib import Path
+lazy import pwd
 
 ROOT = 0
 OTHERS_WRITE = stat.S_IWGRP | stat.S_IWOTH
@@ -98,8 +97,6 @@ def _why_changeable(place: Path, found: os.stat_result, *, is_end: bool) -> str 
 
 
 def _name(uid: int) -> str:
-    import pwd
-
     try:
         return pwd.getpwuid(uid).pw_name
     except KeyError:

@@ -5,8 +5,6 @@ what a shell or a tunnel's hook may run. The module `programs` has the opposite 
 everything that might run.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Container, Iterable, Iterator

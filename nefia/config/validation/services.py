@@ -1,12 +1,12 @@
 """Checks of services in general: names, commands, environments, units and accounts."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from urllib.parse import urlsplit
+lazy import grp
+lazy import pwd
 
 from attrs import fields
 
@@ -21,6 +21,7 @@ from nefia.config.scripts import code_of
 from nefia.config.validation import reactor
 from nefia.config.validation.findings import Finding, duplicates, services_of_kind
 from nefia.config.variables import unexpanded
+lazy from nefia.config.validation.hidden_homes import notes_on_homes
 
 QUEUE_WORKER_SIGNALS = ("TERM", "INT", "HUP")
 """The signals on which `nefia queue work` finishes its tasks."""
@@ -69,8 +70,6 @@ def check_commands(config: Config) -> Iterator[Finding]:
 
 
 def advice_on_homes(config: Config) -> Iterator[str]:
-    from nefia.config.validation.hidden_homes import notes_on_homes
-
     for service in config.services:
         yield from notes_on_homes(service)
 
@@ -182,9 +181,6 @@ def _accounts(config: Config) -> Iterator[tuple[str, tuple[str | None, str | Non
 
 def check_accounts(config: Config) -> Iterator[Finding]:
     """Check that the users and groups of the services exist."""
-    import grp
-    import pwd
-
     for key, (user, group) in _accounts(config):
         for name, value, look_up in (("user", user, pwd.getpwnam), ("group", group, grp.getgrnam)):
             try:

@@ -5,8 +5,6 @@ leaves them running. What runs through `ssh` is another machine's business. The 
 effort, with the limits of `config.scripts`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Iterator, Sequence

@@ -5,8 +5,6 @@ neither a user nor a state directory. So every unit needs one of the three keys.
 decide nothing, and only help the operator to write that key.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 import re

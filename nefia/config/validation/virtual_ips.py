@@ -1,8 +1,7 @@
 """Checks of `address` services: virtual IPs, their routes, and connection tracking."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
+lazy from ipaddress import ip_interface
 
 from nefia.base.container import is_container
 from nefia.base.text import ip_of, parse_address
@@ -44,8 +43,6 @@ def unusual_addresses(config: Config) -> Iterator[str]:
 
     Linux accepts such an address, and a configuration may rely on that, so it is not an error.
     """
-    from ipaddress import ip_interface
-
     for _, service in services_of_kind(config, AddressConfig):
         for address in map(ip_interface, service.all_addresses):
             network = address.network

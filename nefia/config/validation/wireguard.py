@@ -1,7 +1,5 @@
 """Checks of `wireguard` services and their wg-quick files, and the commands in those files."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex
@@ -11,6 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from glob import escape, glob
 from ipaddress import IPv4Address, IPv6Address, ip_address
+lazy import subprocess
 
 from nefia.base.text import parse_address
 from nefia.config.schema.service_base import ServiceBase
@@ -187,8 +186,6 @@ def _default_routes_in_main(hub: TunnelFile) -> set[int]:
 
 def _route_to(ip: IPv4Address | IPv6Address) -> str:
     """Return the route that the kernel would use now, as ip lists it, or ""."""
-    import subprocess
-
     argv = ("ip", "route", "get", "fibmatch", str(ip))
     with suppress(OSError, subprocess.SubprocessError):
         done = subprocess.run(argv, capture_output=True, check=True, timeout=ASK_SECONDS)
@@ -236,8 +233,6 @@ def _file_advice(hub: TunnelFile) -> Messages:
 
 def _syntax_errors(hook: str) -> Messages:
     """bash's own message is left out, since it quotes the line, which may have a key."""
-    import subprocess
-
     argv = ("bash", "-n", "-O", "extglob")
     with suppress(OSError, ValueError, subprocess.SubprocessError):
         done = subprocess.run(argv, input=hook.encode(), capture_output=True, timeout=ASK_SECONDS)

@@ -1,7 +1,5 @@
 """The routes of the HTTP listener. All of them only read."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

@@ -1,7 +1,5 @@
 """Prometheus metrics: counters and histograms that are kept, and gauges from the current status."""
 
-from __future__ import annotations
-
 import collections
 from collections.abc import Iterable, Iterator
 from datetime import datetime

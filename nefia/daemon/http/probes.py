@@ -1,7 +1,5 @@
 """The health checks for load balancers. Each returns the reasons why it fails, or an empty list."""
 
-from __future__ import annotations
-
 from nefia.admin.why import services_down
 from nefia.api.status import Status
 

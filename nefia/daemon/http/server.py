@@ -1,7 +1,5 @@
 """The daemon's HTTP listener."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 

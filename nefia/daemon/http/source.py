@@ -1,7 +1,5 @@
 """Fetches the data for the HTTP routes through the admin API, within this process."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 

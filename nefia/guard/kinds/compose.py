@@ -8,8 +8,6 @@ does not go through Docker. The daemon puts each container into one systemd slic
 the containers' output, and ends if Docker does. The daemon watches the containers themselves.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import zlib

@@ -3,8 +3,6 @@
 No other part of the guard tells the kinds apart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, assert_never
 

@@ -36,8 +36,6 @@ words, for a lease of 500 ms and without the rules that drop. KEY is `meta mark 
 All this works on Linux 4.14. A packet that deleted the element would need 5.4.
 """
 
-from __future__ import annotations
-
 import errno
 import math
 import os

@@ -6,8 +6,6 @@ link that it makes. The mark is on the link itself, because a killed container l
 Everything here may wait for the kernel's network lock, or for a disk.
 """
 
-from __future__ import annotations
-
 from binascii import a2b_base64
 from collections.abc import Callable
 from contextlib import closing

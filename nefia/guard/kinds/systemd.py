@@ -12,8 +12,6 @@ The unit's processes belong to systemd, so four mechanisms tie them to the guard
   cgroup, and end the fence unit.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

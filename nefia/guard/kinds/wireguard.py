@@ -12,8 +12,6 @@ changed. /run is in memory, so the guard never waits for a disk there.
 Only a link that is nefia's own is ever deleted; see `link_owner`.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import socket

@@ -42,8 +42,6 @@ translation, or none. A zone also overrides `notrack`. Replies need no translati
 listens on all addresses.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

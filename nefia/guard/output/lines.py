@@ -1,7 +1,5 @@
 """Splits a command's output into whole lines, however its writes have cut it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TypeAlias
 

@@ -6,8 +6,6 @@ The shipped unit raises journald's limit too, for the lines that pile up while j
 A token bucket could not allow both a burst of 5,000 lines and 200 lines a second.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -5,8 +5,6 @@ long. The guard has the highest priority, so it would otherwise take a whole pro
 daemon while a command prints as fast as it can.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import select

@@ -3,8 +3,6 @@
 The guard keeps them, since it outlives a daemon that is killed or restarted.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 

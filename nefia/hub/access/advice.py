@@ -1,7 +1,5 @@
 """Warns of what is valid in a policy, but probably not what its author wanted."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from nefia.api.hub import access as api

@@ -7,8 +7,6 @@ The ports of all protocols are numbered in one sequence: 443/tcp is 443, and 443
 443. So a block's ports are `Spans`, or ranges of numbers, just as its addresses are.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache

@@ -4,8 +4,6 @@ A new hub's rules open what its devices' files route to. A peer that is added by
 a file that nefia never sees, so the rules open only the tunnel's own network.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nefia.api.hub import access as api

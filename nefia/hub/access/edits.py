@@ -4,8 +4,6 @@ Each edit returns a new policy, whose entries are sorted so that equal policies 
 caller validates the result with `AccessPolicy.check`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import product
 from typing import NamedTuple

@@ -12,8 +12,6 @@ A tunnel without rules gets only the plain table, which closes the members' port
 range. Such a tunnel works without nftables, so it neither waits for the table nor fails without it.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping

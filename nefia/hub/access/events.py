@@ -1,13 +1,11 @@
 """Describes a change of the policy for the history, and any gain of a guarded address."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from itertools import groupby
 from operator import attrgetter
 from textwrap import shorten
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from msgspec import json
 from msgspec.structs import replace
@@ -40,9 +38,6 @@ MAX_OPENINGS_BYTES = 1_800
 """The JSON of the names in one clause about a group's devices, and of all clauses of an event."""
 MAX_OPENING_EVENTS = 100
 """That names thousands of devices, and leaves most of the history to other events."""
-
-
-T = TypeVar("T")
 
 
 class Gainer(NamedTuple):
@@ -131,7 +126,7 @@ def _clauses(gainers: list[Gainer], regrouping: Regrouping) -> Iterator[_Clause]
     yield from opening(what, ending)
 
 
-def _in_portions(items: Iterable[T], most_bytes: int) -> Iterator[list[T]]:
+def _in_portions[T](items: Iterable[T], most_bytes: int) -> Iterator[list[T]]:
     portion: list[T] = []
     for item in items:
         if portion and len(json.encode([*portion, item])) > most_bytes:

@@ -7,8 +7,6 @@ exception too.
 A policy file states all rules at once, and does not come here.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections import defaultdict
 from collections.abc import Collection, Iterator

@@ -5,8 +5,6 @@ example, `has_ports("22/tcp", IPV4) + decide(RETURN)` is nft's `tcp dport 22 ret
 attributes and verdicts are from the kernel's netfilter headers.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterable
 from hashlib import blake2b

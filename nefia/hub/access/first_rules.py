@@ -3,8 +3,6 @@
 A route in a file is no limit, since whoever has the file can add another.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nefia.api.hub.access import ANY, OF_GROUP, Rule

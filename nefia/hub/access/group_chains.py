@@ -17,8 +17,6 @@ One set with both addresses and ports in its key would need the rules cut into p
 overlap, whose number can grow with the square of the rules.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence

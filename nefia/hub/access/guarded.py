@@ -4,8 +4,6 @@ Staff have "office except payroll". The new rule "interns may reach office" brea
 about staff, and does not mention payroll. Its preview has to.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple

@@ -4,8 +4,6 @@ The office is 10.1.0.0/24 and fd01::/64, but payroll is only 10.1.0.20. Then "of
 opens the server's IPv6 address, and the expectation that staff do not reach payroll still holds.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 A tunnel without rules runs even if it cannot. The check only lets a node that can go first.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from functools import partial

@@ -4,8 +4,6 @@ The bare numbers in `named`, `number` and `nest` are the attribute types of
 linux/netfilter/nf_tables.h.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterable, Iterator
 

@@ -44,8 +44,6 @@ the process if it gets no socket, and the socket that owns the table is not clos
 also be a new requirement for hubs that need only the kernel.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from ipaddress import ip_network
 from itertools import product

@@ -1,7 +1,5 @@
 """Finds the ports that the members use among themselves."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import TypeAlias

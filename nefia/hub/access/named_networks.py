@@ -4,8 +4,6 @@ Only those may open connections to its devices, where nefia has turned forwardin
 a full tunnel answers anybody, so a route to everything must not let the hub's neighbours in.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nefia.api.hub import access as api

@@ -4,8 +4,6 @@ A change of the policy gives groups other rules. A change of a device's group gi
 another group's rules. Both are a `Shift` between two policies, so `outcome_of` answers for both.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import islice
 from typing import NamedTuple

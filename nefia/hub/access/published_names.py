@@ -5,8 +5,6 @@ addresses, the rules guard the wrong one. A *published* name cannot differ, beca
 which of the policy's names it follows. A name with addresses of its own is compared instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from ipaddress import ip_network

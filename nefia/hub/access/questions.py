@@ -1,7 +1,5 @@
 """Finds the rules by which groups reach a target, and what a change gains and loses them."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Literal, NamedTuple

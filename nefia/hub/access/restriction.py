@@ -4,8 +4,6 @@ WireGuard accepts a packet only from the peer that has the longest prefix for it
 that prefix tells whose packet it is, and no peer can send as another.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from attrs import evolve, frozen

@@ -4,8 +4,6 @@ Both go by the flat rules of the result. So it does not matter whether the chang
 name, an included group or the default.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -21,8 +21,6 @@ of the next. It cannot get a third group's rights that way, because only a group
 the group. A packet that no such set has returns to the base chain, which drops it.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 

@@ -1,7 +1,5 @@
 """Sets of addresses or of ports, held as ranges of numbers."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from ipaddress import ip_network, summarize_address_range

@@ -9,8 +9,6 @@ The bare numbers in `named`, `number` and `nest` are the attribute types of
 linux/netfilter/nf_tables.h.
 """
 
-from __future__ import annotations
-
 import errno
 import threading
 from collections.abc import Iterable, Iterator

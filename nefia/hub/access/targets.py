@@ -1,7 +1,5 @@
 """The fixed meanings in a flat rule, on which the kernel's tables and nefia's answers agree."""
 
-from __future__ import annotations
-
 from nefia.api.hub import access as api
 from nefia.hub.access.spans import Spans
 from nefia.state.records import FlatRule

@@ -11,8 +11,6 @@ The kernel gets its rules from `layout`, and not from here. A test compares the 
 policies and real packets.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from ipaddress import ip_network

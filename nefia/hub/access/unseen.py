@@ -15,8 +15,6 @@ Once that copy is edited, nothing does. So a file has to be exported from the po
 reopen a guarded address that was closed last. No other revert needs that.
 """
 
-from __future__ import annotations
-
 from nefia.api.hub.access import AccessApply, group_in_words
 from nefia.base.errors import Conflict
 from nefia.hub.access import edits

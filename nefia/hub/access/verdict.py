@@ -5,8 +5,6 @@ and tell a denial from an outage. A test compares the two. The members' ports an
 addresses, which are closed whatever wider rule there is, are left to the caller.
 """
 
-from __future__ import annotations
-
 from ipaddress import IPv4Address, IPv6Address, ip_network
 
 from attrs import frozen

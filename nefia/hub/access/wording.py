@@ -4,8 +4,6 @@ A preview or a refusal computes with ranges of numbers (`blocks`). Its reader wa
 "10.1.0.0/16 (office) except 10.1.9.0/24 (payroll) on 443/tcp" instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from itertools import islice
 

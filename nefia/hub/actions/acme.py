@@ -6,8 +6,6 @@ the command only raises a counter in a second secret. A load that finds another 
 the state tells the portal to renew.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

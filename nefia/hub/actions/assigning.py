@@ -5,8 +5,6 @@ person for each device, and the `assign_many` actions apply such a list. Each ac
 for the command line, and for the portal's administrators.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from msgspec import UNSET, Struct

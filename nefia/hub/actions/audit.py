@@ -1,7 +1,5 @@
 """Serves the access rules and the history to the portal's administrators."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The actions that search the connection log, erase from it, and switch it on and off."""
 
-from __future__ import annotations
-
 import trio
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Lets the portal's administrators see and change the name servers in new files."""
 
-from __future__ import annotations
-
 from nefia.admin.actions.action import performs
 from nefia.api.hub import name_servers as api
 from nefia.api.hub.tunnels import ClientParams, TunnelSetDefaults

@@ -6,8 +6,6 @@ it off goes in the reverse order, so that no new file names a hub that does not 
 server is on but new files do not name it, each result has a warning.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import TypeAlias

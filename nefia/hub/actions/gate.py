@@ -1,7 +1,5 @@
 """Admits the requests of the portal's socket: finds out who asks, and lets them take turns."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any, TypeAlias

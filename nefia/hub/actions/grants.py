@@ -1,7 +1,5 @@
 """The admin actions on invitations and sign-ins, which the portal's administrators share."""
 
-from __future__ import annotations
-
 import secrets
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence

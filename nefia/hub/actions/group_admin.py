@@ -1,7 +1,5 @@
 """Serves the groups to the portal's administrators, and moves several people to another."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from nefia.admin.actions.action import performs

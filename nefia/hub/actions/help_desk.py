@@ -1,7 +1,5 @@
 """The actions of the portal's socket that only an administrator may ask for."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 from textwrap import shorten
 from typing import Any

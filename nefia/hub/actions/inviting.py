@@ -1,7 +1,5 @@
 """The actions with which the help desk invites one person or a list, and says what binds them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from hashlib import sha256
 

@@ -1,7 +1,5 @@
 """Binds the devices of people at the provider by the portal's `lifetime`, between sign-ins."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import batched

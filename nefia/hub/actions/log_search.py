@@ -5,8 +5,6 @@ entries of one device. A thread then applies the other filters to the candidates
 until the page is full.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from bisect import bisect_left

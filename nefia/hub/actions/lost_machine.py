@@ -8,8 +8,6 @@ vault's secrets. `nefia tunnel replace-key` calls `prepare_key` to learn what de
 key, and `reseal` to encrypt it all with the new key.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping
 

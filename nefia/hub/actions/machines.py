@@ -4,8 +4,6 @@
 can switch it off. The portal refuses a drain if the cluster cannot do without the machine.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 
 from msgspec.structs import replace

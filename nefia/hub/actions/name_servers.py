@@ -7,8 +7,6 @@ connects, and resolves no names.
 been committed, so they return nothing if the check itself fails.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from itertools import islice

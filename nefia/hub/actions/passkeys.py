@@ -1,10 +1,7 @@
 """The actions on passkeys. The portal only carries the challenges and the answers."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 import trio
 from msgspec.structs import replace
@@ -22,9 +19,7 @@ from nefia.state.commands import AddGrant, AddPasskey, RevokePasskeys, UsePasske
 from nefia.state.records import Grant, GrantKind, Identity, Passkey, SweepOutcome
 from nefia.state.tunnels.passkeys import Passkeys
 from nefia.state.tunnels.people import People
-
-if TYPE_CHECKING:
-    from nefia.hub.people.webauthn import RelyingParty
+lazy from nefia.hub.people.webauthn import RelyingParty
 
 KEY_BYTES = 32
 

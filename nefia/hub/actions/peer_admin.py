@@ -5,8 +5,6 @@ in a thread, commits a command, brings the kernel's peers up to date, and record
 history.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """The action that adds many peers at once."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Container, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The actions that list and show peers."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import trio

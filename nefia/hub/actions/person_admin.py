@@ -4,8 +4,6 @@ An *operator* calls the `person_*` actions on the admin socket. A *visitor* is a
 calls the `portal_*` actions. A visitor's command names their sign-in in `by`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, TypeAlias

@@ -1,7 +1,5 @@
 """The actions of the portal's socket for invitations, sign-ins and people's own devices."""
 
-from __future__ import annotations
-
 import structlog
 from msgspec.structs import asdict, replace
 

@@ -1,7 +1,5 @@
 """Lets the portal's administrators change the access policy, once they have seen the effect."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from functools import partial

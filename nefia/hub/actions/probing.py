@@ -5,8 +5,6 @@ short-lived peer with a free address and the rights of the tested device. `end` 
 If a connection fails in between, `check_access` says whether the access rules are the cause.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 import structlog

@@ -1,7 +1,5 @@
 """Applies what the provider says of a person, at a sign-in or when it is asked again."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Literal
 

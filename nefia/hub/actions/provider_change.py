@@ -4,8 +4,6 @@ A new issuer is refused while it would leave restricted people behind (`people.l
 `person_move` gives them their new identity.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator, Sequence
 from functools import partial

@@ -5,8 +5,6 @@ receipt is therefore committed before its key is added. It is stored as a used i
 every member of feature level 4 accepts, and which expires by itself.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 
 import msgspec

@@ -8,8 +8,6 @@ A confirmation carries the digest of the list that the administrator saw, so it 
 anybody else.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from hashlib import sha256
 

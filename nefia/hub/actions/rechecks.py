@@ -19,8 +19,6 @@ the token all the same, so the token *may be spent*, and its next refusal proves
 "In a turn" means within `Gate.turn`, which runs the portal's changes one at a time.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection, Iterator
 from contextlib import suppress

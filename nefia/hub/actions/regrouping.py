@@ -5,8 +5,6 @@ command does not mention payroll. So each action that can change a device's grou
 `GroupChange`, applies its command to a `trial` copy of the state, and commits the gains with it.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import NamedTuple, TypeAlias

@@ -4,8 +4,6 @@ The old key usually works until the link is used. A lost device must be locked o
 first gets a placeholder key that nobody can use (`peers.lost_keys`).
 """
 
-from __future__ import annotations
-
 from nefia.admin.actions.action import performs
 from nefia.api.hub import grants as api
 from nefia.api.hub.portal import PortalReissue, refusal

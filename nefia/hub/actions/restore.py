@@ -1,7 +1,5 @@
 """The actions that `nefia snapshot restore` uses: one for its preview, and one for its steps."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import Sequence
 

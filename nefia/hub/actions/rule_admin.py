@@ -4,8 +4,6 @@ Each change takes the same way. The leader works out the new policy, judges it, 
 effect. It then commits the whole policy, on condition that the old one is still in force.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from hashlib import sha256
 from typing import TypeAlias

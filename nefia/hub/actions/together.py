@@ -6,8 +6,6 @@ makes a `Plan`, which tries its steps on a copy and derives the events from the 
 commits the steps, the events and its answer as one entry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from hashlib import sha256
 from typing import Any

@@ -4,8 +4,6 @@ The checks here need the configuration and the tunnels' files. The state repeats
 earlier entry could have outdated (`state.tunnels.visitors`).
 """
 
-from __future__ import annotations
-
 import hmac
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Sequence

@@ -13,8 +13,6 @@ So a port of a host counts as *blocked* if both of these hold:
 A port that has worked always counts, and so does a port that is first tried during an outage.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TypeAlias
 

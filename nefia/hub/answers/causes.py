@@ -3,8 +3,6 @@
 The reason becomes a part of the warning about the outage. Status warns even if no reason is found.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import closing, suppress

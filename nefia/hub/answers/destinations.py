@@ -5,8 +5,6 @@ counts for each *destination* separately, so that answers from the internet do n
 office. The destinations come mostly from the routes and name servers in the clients' files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from enum import Enum

@@ -5,8 +5,6 @@ There are two detectors. `SilentDevices` notices that no device is heard, as wit
 lost its port forwarding. Both go by what `wg` says of the peers, so they work without nftables.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from nefia.api.remarks import Coded, Remark

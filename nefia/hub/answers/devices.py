@@ -5,8 +5,6 @@ in `table` notes each question before any rule can drop it. So the questions tha
 deny have to be left out here.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Collection, Mapping
 from ipaddress import ip_address

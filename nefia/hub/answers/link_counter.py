@@ -1,7 +1,5 @@
 """Reads how many packets have passed a link."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from contextlib import closing

@@ -14,8 +14,6 @@ Both keep a `Silence`. Where that class says "host", they give it the device's p
 that the search for a cause can look at the route to that address.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import ip_address
 

@@ -5,8 +5,6 @@ A *question* is a client's TCP SYN or DNS query, and an *answer* is the reply. T
 `Reading` every few seconds, to find out whether the clients still get answers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import closing
 from typing import NamedTuple

@@ -8,8 +8,6 @@ as an office laptop that the router shows with its public address. But a remote 
 connects proves that the way in is open.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from ipaddress import IPv6Address, ip_address, ip_network

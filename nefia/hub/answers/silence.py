@@ -15,8 +15,6 @@ In a small office, people try only every few minutes. Such slow tries add up too
 more hosts than are likely to be switched off.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Hashable
 from enum import Enum, auto

@@ -12,8 +12,6 @@ closed it before. Cat's idle phone was last heard at 09:58:30 too. But it often 
 minutes, so it may well have been cut off with the others.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterable, Mapping
 

@@ -6,8 +6,6 @@ answered. This module leaves such questions out. It gives the others to their de
 `Silence`, which decides whether they add up to an outage.
 """
 
-from __future__ import annotations
-
 import socket
 from collections import Counter
 from collections.abc import Callable, Collection

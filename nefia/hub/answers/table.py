@@ -74,8 +74,6 @@ The table is a plain one, and names its link only as a string. One with the flag
 chain on the link itself, would keep an operator's saved ruleset from loading.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Callable, Collection, Iterator

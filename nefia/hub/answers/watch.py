@@ -6,8 +6,6 @@ network or name server that answers nobody. `LostData` and `LostHandshakes` noti
 own UDP packets are lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 
 from attrs import frozen

@@ -5,8 +5,6 @@ Each running tunnel has an nftables table that counts its clients' requests and 
 its table is removed.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress

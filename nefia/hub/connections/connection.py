@@ -5,8 +5,6 @@ survives a failover. Each copy names the devices at its two ends. So the next le
 address has gone to another device meanwhile.
 """
 
-from __future__ import annotations
-
 import socket
 import sys
 from collections.abc import Mapping

@@ -8,8 +8,6 @@ The numbers are those of linux/netfilter/nfnetlink_conntrack.h. The kernel's sid
 net/netfilter/nf_conntrack_netlink.c.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -7,8 +7,6 @@ A new stream does not empty the copy, since its leader may die before it has sen
 connections that it has not mentioned are dropped only once it says that it is complete.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Mapping
 from typing import Annotated

@@ -13,8 +13,6 @@ the ledger is whole and nothing more waits to be sent. Once the standby has take
 copy is *current* until the next change.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Iterator
 from itertools import islice

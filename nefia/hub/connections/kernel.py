@@ -1,7 +1,5 @@
 """One node's use of its conntrack table. The changes are made in a thread, one after the other."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing
 from itertools import islice

@@ -8,8 +8,6 @@ connection that NAT sends from this node's own address.
 *Caps* limit the copies of each device and of the whole tunnel.
 """
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict
 from collections.abc import Callable
 from typing import NamedTuple

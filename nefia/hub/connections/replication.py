@@ -8,8 +8,6 @@ survives a failover only if the next leader has that entry too. So each node has
 * In both roles, it keeps an nftables table that labels the tunnels' entries (`table`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import closing, suppress
 from itertools import count

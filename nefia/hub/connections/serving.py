@@ -8,8 +8,6 @@ If the conntrack table is filling up, the members could soon not connect to each
 then keeps the busiest devices, or all devices, from opening more connections.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing

@@ -8,8 +8,6 @@ stopping    `prepare_stop` and `finish_stop` send the newest changes, around the
 standby     `end` makes the ledger this node's copy, in case it leads again at once
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial

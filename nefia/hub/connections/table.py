@@ -31,8 +31,6 @@ takeover waits for no commit. A refused SYN is answered as usual, since its rese
 On the leader, the first two chains begin with a rule for each network that is refused.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from ipaddress import ip_network

@@ -5,8 +5,6 @@ connections makes more events than are read. The kernel then drops some, and the
 until the next dump. Dumps are spaced so that they take about a tenth of a core.
 """
 
-from __future__ import annotations
-
 import errno
 import math
 from collections.abc import Callable, Iterable

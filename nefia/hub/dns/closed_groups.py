@@ -7,8 +7,6 @@ A group that was closed before nefia watched for this may be closed on purpose. 
 only gets a notice, until it is opened for the first time.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress

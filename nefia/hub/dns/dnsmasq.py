@@ -4,8 +4,6 @@ It starts as root, binds its port, and then changes to an account without privil
 reads the hosts and the servers again, between two queries.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 import re

@@ -1,7 +1,5 @@
 """What a leader has seen of a tunnel's DNS, and leaves to its successors."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from hashlib import sha256
 

@@ -1,7 +1,5 @@
 """Makes the queries with which nefia tests a name server, and reads their answers."""
 
-from __future__ import annotations
-
 import os
 import struct
 from ipaddress import ip_address

@@ -5,8 +5,6 @@ each address by itself, whenever one appears. So a standby has the port free unt
 Such a standby is found by a *trial*, in which a link of its own has the hub's address for a moment.
 """
 
-from __future__ import annotations
-
 import fcntl
 import math
 import socket

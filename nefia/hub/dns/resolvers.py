@@ -1,7 +1,5 @@
 """Gives each tunnel of a node its `DnsService` while DNS is on, and checks that it could run."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial

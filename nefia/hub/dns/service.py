@@ -1,7 +1,5 @@
 """The service that runs dnsmasq beside a tunnel, and keeps its files up to date."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Awaitable, Callable

@@ -4,8 +4,6 @@ It refuses settings that would break name resolution. For example, the devices' 
 contain the hub's public name, or the devices would no longer find the hub.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import ip_network
 

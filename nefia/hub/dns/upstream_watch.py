@@ -9,8 +9,6 @@ full only at first, and whenever one of two cheap checks gets another result tha
 The spot checks of a healthy hub come to 4,800 a day at most, however many upstreams it has.
 """
 
-from __future__ import annotations
-
 import trio
 from attrs import define
 

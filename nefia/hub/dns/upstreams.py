@@ -7,8 +7,6 @@ Another office's server has never had the internet, and fails the same queries w
 intended. So each upstream has a `Grade`, and fails only if that is below the best that it has had.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress

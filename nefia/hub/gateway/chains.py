@@ -4,8 +4,6 @@ If such an nftables chain drops the tunnel's packets, nefia can only warn, and p
 that would admit them. The rules are judged by their text in `nft list chain`.
 """
 
-from __future__ import annotations
-
 import re
 from shlex import quote
 

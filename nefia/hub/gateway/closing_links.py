@@ -4,8 +4,6 @@ That release has kept apart only the links that it found when it turned forwardi
 anybody open connections to the devices. All functions block.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import suppress
 from ipaddress import IPv4Network, IPv6Network

@@ -4,8 +4,6 @@ That happens where the kernel refuses the table of `isolation`. The same look at
 a standby that one of them would block the hub's devices.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

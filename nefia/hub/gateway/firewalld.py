@@ -8,8 +8,6 @@ firewalld takes new zones and policies only from its permanent configuration, so
 once on each node. They stay, and do nothing without a link.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

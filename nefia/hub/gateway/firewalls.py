@@ -5,8 +5,6 @@ It does not change other nftables chains, but reports each as an `Obstacle`, wit
 would open it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 

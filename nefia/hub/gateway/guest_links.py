@@ -4,8 +4,6 @@ These programs expect forwarding, and bring rules of their own. The kernel does 
 a link, so the names that they give are all there is to go by.
 """
 
-from __future__ import annotations
-
 import re
 
 _NAMES = re.compile(

@@ -7,8 +7,6 @@ iptables-legacy has a lock, even for listing, and ufw fails if it finds that tak
 read by iptables-save, which takes none, and are not changed while another program changes them.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Awaitable, Callable, Collection, Iterator

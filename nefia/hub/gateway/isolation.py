@@ -11,8 +11,6 @@ Like the switch, the table stays until a reboot. It is made from records in /run
 daemons of a machine want the same table, and none takes another's tunnel out of it.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import suppress

@@ -32,8 +32,6 @@ pass this hook. nftables cannot compare a packet's two links, so `own_link` hold
 with itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from hashlib import blake2b
 

@@ -4,8 +4,6 @@ A tunnel can end without a call, as when the guard fences it or the daemon is ki
 follows its link, and leaves a record in /run by which the next daemon finds what is left.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import closing, suppress

@@ -7,8 +7,6 @@ The ports on which this machine listens are collected too, since NAT must not gi
 peer's connection (see `table`).
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Iterable, Iterator

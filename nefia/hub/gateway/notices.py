@@ -5,8 +5,6 @@ are two notices. Either the peers use an *exit*, a link with an IP version, that
 in `nat_source`. Or somebody else's NAT rule has overridden the source that nefia would give.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 
 from nefia.api.remarks.gateways import GatewayLinkWithoutSource, GatewaySourceOverridden

@@ -1,7 +1,5 @@
 """The files by which the next daemon knows what gateways have left. A reboot ends them."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

@@ -42,8 +42,6 @@ the kernel's choice after a collision, is the hub's too, the packet is dropped, 
 draws again.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Iterator

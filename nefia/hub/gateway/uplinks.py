@@ -5,8 +5,6 @@ carrier, and the default route then hides the loss. A route that this node never
 nor is one whose link was deleted: only the leader may have it, as for the networks behind peers.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import closing, suppress

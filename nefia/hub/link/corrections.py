@@ -1,7 +1,5 @@
 """Remembers that somebody has changed a link's peers with wg, and what the hub has undone."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterator, Mapping
 

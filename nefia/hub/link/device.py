@@ -6,8 +6,6 @@ wireguard-go start a handshake that goes nowhere, and it starts no other for 5 s
 Nothing here checks the lease: once the guard has deleted the link, there is nothing to change.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import os

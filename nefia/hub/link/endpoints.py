@@ -4,8 +4,6 @@ A peer keeps sending to a dead hub until it has heard nothing for 15 s (WireGuar
 6.2). A new hub that knows the peer's endpoint starts the handshake at once.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Container, Iterator, Mapping, Sequence
 from contextlib import suppress

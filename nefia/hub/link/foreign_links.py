@@ -4,8 +4,6 @@ A standby may have a `wg0` of its own, for a backup VPN. The hub's `wg0` could n
 the node is not eligible to lead. And the hub's rules must not apply to that *foreign* link.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import partial
 

@@ -5,8 +5,6 @@ file. This module also recognizes such hooks, and notices when a firewall's relo
 NAT.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Collection, Iterable

@@ -4,8 +4,6 @@ Under wg-quick such a change lasts until the tunnel goes down. nefia keeps corre
 it compares the link before and after the hooks, and treats the difference as intended.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping
 from ipaddress import ip_interface
 from typing import Any

@@ -1,7 +1,5 @@
 """The check of `nefia cluster join` that the new machine can have the cluster's tunnels."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """An nftables table that the daemon puts back after a firewall has deleted or changed it."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterable
 

@@ -4,8 +4,6 @@ Each expression is a string of netlink bytes, and `+` joins them into a rule. Fo
 `comes_from("wg0") + IS_NEW` is nft's `iifname "wg0" ct state new`.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 import sys

@@ -5,8 +5,6 @@ absent, a router with 10.8.0.0/24 gets its packets. The router can also send fro
 so has the peer's access rights. Such a peer must be on the link whenever the router is.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Protocol

@@ -8,8 +8,6 @@ It therefore ends early if that table is replaced: by a firewall reload during t
 them if one has changed the listen port.
 """
 
-from __future__ import annotations
-
 import struct
 from contextlib import suppress
 

@@ -5,8 +5,6 @@ WireGuard waits 5 s before it sends another. But a peer that is removed and adde
 once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from nefia.hub.link.device import PeerStatus

@@ -3,8 +3,6 @@
 wg would look them up one by one, retry for minutes, and set no peer at all if one is missing.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Collection, Mapping
 from contextlib import suppress

@@ -18,8 +18,6 @@ own, which runs beside that of the others. It even begins while the tunnel's sta
 the other peers: between two batches of them, the start runs the round that is due.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Sequence

@@ -1,7 +1,5 @@
 """Asks the kernel which route and link it would use, as `ip route get` does. No packet is sent."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import struct

@@ -1,7 +1,5 @@
 """Tells whether the routes may have changed, so that an idle hub need not run ip to see."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """The routes into a tunnel: added as wg-quick adds them, and put back when they disappear."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable
 from contextlib import suppress

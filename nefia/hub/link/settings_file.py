@@ -1,7 +1,5 @@
 """Reads a tunnel's wg-quick file, and decides what a running tunnel takes from an edit."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 from pathlib import Path
 

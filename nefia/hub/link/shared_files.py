@@ -5,8 +5,6 @@ the hub they are one peer whose endpoint keeps returning to where it has just be
 roams moves on, or returns after a long time.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping
 

@@ -9,8 +9,6 @@ their recent bytes instead. A reading counts only up to a cap, so that one downl
 background does not outrank somebody who types.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from heapq import nlargest

@@ -6,8 +6,6 @@ entry. The state still refuses an address that an active peer has.
 A `Span` is a network as two numbers, its first and its last address.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from math import inf
 

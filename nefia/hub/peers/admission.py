@@ -1,7 +1,5 @@
 """Decides which peers a hub admits: those of its file, overridden by the replicated state."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Iterable, Iterator, Mapping
 from functools import cached_property, lru_cache
 from ipaddress import ip_interface

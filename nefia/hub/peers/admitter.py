@@ -3,8 +3,6 @@
 With thousands of peers `admit` is slow. So it runs in a thread, and a standby runs it in advance.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from functools import partial
 from itertools import islice

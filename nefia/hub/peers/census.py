@@ -4,8 +4,6 @@ Requests such as `nefia tunnel access who` need these figures, and finding them 
 all peers. So the requests share one `Census` until the state changes.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 from functools import cached_property

@@ -4,8 +4,6 @@ A device without a group gets the tunnel's default, which may be `any`. So losin
 never leave a device without one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 
 from nefia.api.remarks.access import PeopleUngrouped

@@ -5,8 +5,6 @@ label is not the device's alone, the device is named after its address instead. 
 is called, it never gets the queries for a server or for another device.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections import Counter

@@ -1,7 +1,5 @@
 """Counts the addresses that a tunnel can still give to new devices."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple

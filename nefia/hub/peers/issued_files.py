@@ -8,8 +8,6 @@ A checksum covers the setting, and not the line's text. So neither a new leader'
 version's layout outdates a file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from zlib import crc32

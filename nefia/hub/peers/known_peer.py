@@ -4,8 +4,6 @@ A peer is either a `[Peer]` section in the hub's WireGuard file, or a record in 
 state. `KnownPeer` gives both one form, for lists, searches and answers.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from attrs import field, frozen

@@ -1,7 +1,5 @@
 """Decides which peers the portal must leave alone, apart from disabling a stolen router."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Literal, TypeAlias
 

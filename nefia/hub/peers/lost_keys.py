@@ -7,8 +7,6 @@ key nobody knows. So has a laptop whose key was ended when it changed hands.
 The placeholder's prefix shows the cause wherever the key is shown.
 """
 
-from __future__ import annotations
-
 import secrets
 from base64 import b64decode, b64encode
 

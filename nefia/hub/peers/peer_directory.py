@@ -6,8 +6,6 @@ state machine checks the rest when it applies the command (`state.tunnels.peers`
 Call it in a thread: there may be thousands of peers, and host names to look up.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping

@@ -4,8 +4,6 @@ A search does not look at each peer. It runs over one text of all their words, w
 reads a hundred times as fast, and then checks only the peers that it has hit.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import cached_property

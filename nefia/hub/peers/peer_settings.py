@@ -4,8 +4,6 @@ The settings are a peer's owner, group and expiry, and the *client* settings tha
 WireGuard file, such as routes and name servers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import asdict, replace

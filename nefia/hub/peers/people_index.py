@@ -7,8 +7,6 @@ changes.
 An *owner label* is the free text in a device's `owner`. It does not make the device anybody's.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cached_property

@@ -5,8 +5,6 @@ a crash or a failover leaves nothing of it. It is not part of the `Admission`, f
 the warnings and the connection log derive.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from ipaddress import ip_interface
 

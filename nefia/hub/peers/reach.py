@@ -3,8 +3,6 @@
 Call it in a thread, since it may go through all peers.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections import defaultdict
 from collections.abc import Iterable, Iterator

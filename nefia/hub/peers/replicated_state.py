@@ -4,8 +4,6 @@ The tunnel's service reads its peers here. It also records *sightings*: each pee
 and handshake, by which the next leader reaches the peers after a failover.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache

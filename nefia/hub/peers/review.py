@@ -1,7 +1,5 @@
 """Finds the devices whose rights an administrator should look at, for the leader's status."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 

@@ -6,8 +6,6 @@ and loses what by a change. `advice` finds likely mistakes.
 Call it in a thread, since it goes through all peers.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator

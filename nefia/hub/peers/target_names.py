@@ -3,8 +3,6 @@
 Call it in a thread, since it may go through all peers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from ipaddress import ip_network
 from typing import NamedTuple

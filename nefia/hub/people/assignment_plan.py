@@ -7,8 +7,6 @@ label* is only free text, from which a person is suggested.
 Call it in a thread, since it goes through all peers and people.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Container, Iterable, Sequence
 from functools import cached_property

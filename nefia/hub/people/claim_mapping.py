@@ -1,7 +1,5 @@
 """Tells the replicated state, which cannot read nefia.yaml, where claims are mapped to groups."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from nefia.base.clock import NodeClock, tick

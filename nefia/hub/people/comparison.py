@@ -6,8 +6,6 @@ unless it says what the phone gets. An assigned phone needs an expiry first, and
 herself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from attrs import frozen

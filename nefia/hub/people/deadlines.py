@@ -3,8 +3,6 @@
 Below feature level 6 nothing is stored, so nobody gets a deadline before the upgrade is complete.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import batched
 

@@ -1,7 +1,5 @@
 """Describes the steps of a change of people for the history."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 

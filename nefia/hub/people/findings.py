@@ -15,8 +15,6 @@ and outages. `verdict` tells from a whole round whether a loss may be a fault, a
 an outage.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple, TypeAlias
 
 from attrs import frozen

@@ -3,8 +3,6 @@
 Call it in a thread, since it goes through all peers and people.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import defaultdict
 from functools import cached_property

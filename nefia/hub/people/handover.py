@@ -11,8 +11,6 @@ be edited, so none of them tells who has a copy of its file. Somebody may also h
 having used it. So only an unused device whose label is its new person's name needs no choice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from msgspec.structs import replace

@@ -3,8 +3,6 @@
 `state.tunnels.holders` has the rules that follow from the replicated state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

@@ -10,8 +10,6 @@ limits Gina is made, and its answer lists the devices that it leaves open. Only 
 refused for them.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Container, Iterable, Iterator
 

@@ -5,8 +5,6 @@ If the provider moves to another address, she signs in as a new person, whom not
 record is *left behind*, until `nefia person move` gives it her new identity.
 """
 
-from __future__ import annotations
-
 from nefia.state.records import Identity, Person
 from nefia.state.tunnels.rule import PersonRecords
 

@@ -1,7 +1,5 @@
 """Lists and finds people, even if only a device, an invitation or a sign-in names them."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Container, Mapping

@@ -6,8 +6,6 @@ certainly a known person, or *alike* some people and in doubt, or new. Everythin
 guest asks `KnownPeople.match`, for its preview and for its change.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections import defaultdict

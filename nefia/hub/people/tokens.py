@@ -1,7 +1,5 @@
 """Keeps each person's refresh token in the vault, with what the next leader must know about it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from hashlib import sha256
 

@@ -1,7 +1,5 @@
 """Decides what follows from one round, in which the provider was asked about everybody."""
 
-from __future__ import annotations
-
 from attrs import frozen
 
 MANY = 10

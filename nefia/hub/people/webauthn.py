@@ -4,8 +4,6 @@ A challenge is its time, a nonce and a MAC of both. Nothing is stored for it, so
 crowd out an administrator's. The state refuses one that is older than the passkey's last use.
 """
 
-from __future__ import annotations
-
 import hmac
 import json
 import secrets

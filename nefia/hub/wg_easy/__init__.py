@@ -1,7 +1,5 @@
 """Reads wg-easy's data, for `nefia tunnel init --from` and `nefia tunnel import`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from contextlib import suppress

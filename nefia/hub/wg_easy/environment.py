@@ -3,8 +3,6 @@
 Errors quote no line of a file, since it may hold wg-easy's password.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tells from wg-easy's hooks whether it ran with NAT."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

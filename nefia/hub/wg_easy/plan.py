@@ -5,8 +5,6 @@ that have the same rules get one group. A client whose key the cluster knows alr
 which makes it safe to repeat an import.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from hashlib import sha256
 

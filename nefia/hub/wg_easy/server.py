@@ -1,7 +1,5 @@
 """What either version of wg-easy knows, in nefia's terms. It has no client's private key."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping

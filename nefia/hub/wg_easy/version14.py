@@ -3,8 +3,6 @@
 An unknown field is refused, since it may be a fork's restriction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from ipaddress import IPv4Interface, ip_network
 

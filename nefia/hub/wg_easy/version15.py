@@ -1,7 +1,5 @@
 """Reads wg-easy.db, as versions 15.0 to 15.4 write it."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Iterator, Mapping

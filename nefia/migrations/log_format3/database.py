@@ -5,8 +5,6 @@ journal's generation, each under a name. The database `log` holds the entries un
 Every value is sealed: it starts with a checksum over its key and its body.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from collections.abc import Iterator

@@ -6,8 +6,6 @@ with a mark that names the generation, so a record that a crash cut short has se
 mark. Such a record was never acknowledged. Every other flaw is corruption.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from pathlib import Path

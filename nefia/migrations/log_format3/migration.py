@@ -13,8 +13,6 @@ depend on the rest of the log. Nodes that stopped at different indexes therefore
 logs, and Raft decides as usual what becomes of an uncommitted tail.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Decides which nodes this node's mesh of connections (`net.mesh`) keeps links to."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 
 from attrs import evolve

@@ -7,8 +7,6 @@ If the leader itself has moved, it cannot tell whether others reach its new addr
 that has reached it there tells the leader. In a cluster of one, `peers` alone decides.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Initializes a node: it bootstraps a new cluster, or joins the cluster whose leader adds it."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

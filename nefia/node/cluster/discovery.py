@@ -5,8 +5,6 @@ of its cluster: the members and the leader. If TLS fails, the peer may still tel
 is its cluster's id and rank (`ClusterClaim`). Such a claim is unverified.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TypeAlias
 

@@ -14,8 +14,6 @@ A cluster from `nefia restore` never yields to the cluster that it replaced, sin
 declared that one lost. Otherwise one old node, without a quorum, would stop the services.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import structlog

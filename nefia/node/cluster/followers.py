@@ -1,7 +1,5 @@
 """The leader's view of its followers: which answer, have caught up, and could run the services."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from nefia.base.errors import CannotServe

@@ -1,7 +1,5 @@
 """Writes the data directory of a new cluster's first node from a backup's snapshot."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain
 

@@ -3,8 +3,6 @@
 The leader also says whether an invitation still holds, since the inviting member's log may lag.
 """
 
-from __future__ import annotations
-
 from attrs import field, frozen
 from attrs.validators import ge, le, max_len
 

@@ -7,8 +7,6 @@
 * It begins a new epoch after a snapshot restore.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress

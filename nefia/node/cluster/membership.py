@@ -4,8 +4,6 @@ The core proposes and commits each single-server change. This module makes the c
 than the log, and waits for the result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from attrs import evolve, frozen

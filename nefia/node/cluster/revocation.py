@@ -4,8 +4,6 @@ A revocation is part of the configuration, so it takes effect on every node once
 `net.trust` enforces it. These functions return a configuration that must be the log's next entry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from nefia.api.history import InvitationUsed, NodeInvited

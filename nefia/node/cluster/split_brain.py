@@ -4,8 +4,6 @@ This node cannot stop them, so it warns the operator. It probes only its configu
 believes only a completed handshake, so a stranger cannot raise the alarm.
 """
 
-from __future__ import annotations
-
 import structlog
 from attrs import evolve
 

@@ -3,8 +3,6 @@
 A dead member cannot report that itself, and a follower sees only its own links.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from nefia.api import history as events

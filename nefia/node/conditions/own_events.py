@@ -5,8 +5,6 @@ event (`state.cluster.events.what_happened`). Members exchange the same events a
 their health reports.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import astuple

@@ -1,7 +1,5 @@
 """Locates a condition that holds now, and cuts it to fit into an event of the history."""
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from typing import Any
 

@@ -8,8 +8,6 @@ the previous end of the same condition. A link that fails twice a minute thus gi
 its first minutes, and after half an hour only two an hour.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 

@@ -4,8 +4,6 @@ A member sends its report when a condition comes, goes or becomes lasting, and o
 leader. A change of the wording alone is not sent, so an idle cluster exchanges nothing.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

@@ -1,7 +1,5 @@
 """This node's list of conditions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable
 from typing import TypeAlias
 

@@ -1,7 +1,5 @@
 """What the leader knows of the present, beyond what the history says."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from attrs import field, frozen

@@ -8,8 +8,6 @@ The limit and each backup are stored as JSON in the replicated key-value store t
 cluster expects backups too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Annotated

@@ -4,8 +4,6 @@ A WireGuard peer refuses a handshake whose timestamp is older than the last one 
 a new hub cannot call its clients until its clock has passed that of the hub before it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import structlog

@@ -17,8 +17,6 @@ fetch the secrets themselves. A witness compares the public settings, and takes 
 for the secrets.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 from collections.abc import Callable, Iterable, Iterator, Mapping

@@ -8,8 +8,6 @@ The history has only the first crashes of a loop, and then its end (`services.se
 a loop goes on for as long as a crash is the last that the history says of the service.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Callable, Container, Iterator
 from typing import NamedTuple

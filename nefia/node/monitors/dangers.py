@@ -1,7 +1,5 @@
 """Reports what has endangered the data or the fencing, on this node or on another."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Reports the Reactor's dead tasks. They are replicated, so a standby can report them too."""
 
-from __future__ import annotations
-
 from nefia.api.queue import OUTBOX_QUEUE
 from nefia.api.remarks.reactor import ActionsDead
 from nefia.state.machine import Machine

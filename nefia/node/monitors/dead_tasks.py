@@ -3,8 +3,6 @@
 The tasks are replicated, so every node reports the same. nefia's own queues have other warnings.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 

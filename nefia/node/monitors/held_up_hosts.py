@@ -1,7 +1,5 @@
 """Reports the hosts whose commands wait behind a retry (`state.queue.order`)."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 

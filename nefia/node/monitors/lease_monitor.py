@@ -9,8 +9,6 @@ to an occasional pause of this process, its disk, the network or the voters. All
 late renewal.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 

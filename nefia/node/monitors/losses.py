@@ -14,8 +14,6 @@ the lost entries, and a warning. Entries after the mark do not count, since unco
 overwritten after many failovers. A leader also reports a follower whose log has gone back.
 """
 
-from __future__ import annotations
-
 from attrs import evolve
 
 from nefia.raft.core import Raft

@@ -7,8 +7,6 @@ Other tasks are not reported. They may wait on purpose, and their exit codes go 
 pushed them.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from typing import NamedTuple

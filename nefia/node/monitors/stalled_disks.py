@@ -4,8 +4,6 @@ A follower says so in its answers to heartbeats, but only to the leader, and onl
 that leader's term. The health report needs no disk at all.
 """
 
-from __future__ import annotations
-
 from collections.abc import Set as AbstractSet
 
 from nefia.api.remarks.node import DisksStalled

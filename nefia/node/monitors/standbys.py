@@ -6,8 +6,6 @@ Starts, joins, restarts and switchovers pass through the same states as failures
 is only a notice until it has lasted.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterator
 

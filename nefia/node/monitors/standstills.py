@@ -9,8 +9,6 @@ installs, or a bug.
 * Only the member knows that it *does not apply*. It says so in its own report, and is then unfit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from attrs import define

@@ -12,8 +12,6 @@ a CPU quota is mostly woken in time, and stopped in the middle of its work. No t
 for the notice the kernel's count of the time in the run queue is used too.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable

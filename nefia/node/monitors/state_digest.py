@@ -10,8 +10,6 @@ A node that differs from a majority logs it, resigns if it leads, discards its s
 restarts. It then fetches another member's snapshot (`node.snapshot.repair`).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 

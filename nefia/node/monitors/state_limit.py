@@ -8,8 +8,6 @@ Suppose that a new member has a smaller value by accident, and is elected. It mu
 limit. So a leader lowers it only after a reload, or if all voters are configured with that value.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 from contextlib import suppress

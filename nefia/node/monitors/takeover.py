@@ -7,8 +7,6 @@ A voter is *working* if it is not the leader, and would be of use in an election
 *electors* are the working voters that it is connected to, including itself.
 """
 
-from __future__ import annotations
-
 from nefia.api.remarks import Cause, causes
 from nefia.base.clock import NodeClock
 from nefia.node.cluster import followers

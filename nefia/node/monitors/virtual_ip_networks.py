@@ -9,8 +9,6 @@ So each member reports the networks of its interface, as an `Attachment`. Interf
 link if they have a network in common. An interface without any network is not judged.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
 

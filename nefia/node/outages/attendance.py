@@ -1,7 +1,5 @@
 """How many devices have answered a new hub, for the record of a failover."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from attrs import frozen

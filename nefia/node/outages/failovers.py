@@ -6,8 +6,6 @@ downtime counts from the last heartbeat that any member received from it. If a f
 stopped the services, the old leader counts from its first failure.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress

@@ -7,8 +7,6 @@ The old leader may not answer, as when its link drops large packets. The success
 the members' survey (`placement.reach`) has found out about the old leader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

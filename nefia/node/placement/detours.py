@@ -6,8 +6,6 @@ each silent one. That report also proves that the path works now, which an open 
 The leader then transfers to the voter in between, and tells it to whom to pass the leadership on.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Draws the `Picture` from which `rule` decides."""
 
-from __future__ import annotations
-
 from nefia.base.clock import NodeClock, Stopwatches
 from nefia.node.cluster import followers
 from nefia.node.placement.failures import Failures

@@ -5,8 +5,6 @@ two halves: what the leader has failed to do, and what another member has done *
 A failure that all nodes share then leaves nobody to resign for.
 """
 
-from __future__ import annotations
-
 from attrs import frozen
 
 from nefia.api.remarks import Cause, causes

@@ -3,8 +3,6 @@
 Only the survey (`reach`) writes here. All other parts only ask, so none of them needs the survey.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 

@@ -5,8 +5,6 @@ resignations. It runs outside that scope and never waits for a commit, since a l
 resign may have neither a lasting lease nor a working disk.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress

@@ -3,8 +3,6 @@
 `leader_placement` decides when to do so, and a leader that shuts down does it too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial

@@ -15,8 +15,6 @@ the lead from going back and forth between them:
 * A member withdraws its result at its next break.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 

@@ -6,8 +6,6 @@ Drains and strikes come from the replicated state (`state.cluster.placement`). T
 into `Raft.eligibility`, the one measure of fitness for `rule` and for the order of campaigns.
 """
 
-from __future__ import annotations
-
 import math
 import operator
 from collections import Counter

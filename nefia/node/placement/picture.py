@@ -1,7 +1,5 @@
 """The input and the output of `rule.decide`. `evidence` draws the picture."""
 
-from __future__ import annotations
-
 import math
 
 from attrs import evolve, field, frozen

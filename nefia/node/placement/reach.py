@@ -10,8 +10,6 @@ any member when a request gets no connection to a peer whose lanes work. All mem
 them for as long as any reports a failure, whoever leads.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from contextlib import suppress

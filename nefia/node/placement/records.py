@@ -20,8 +20,6 @@ that may recur at once also makes the node *suspect* for a while.
 Losing a role (`can_run_is_role`) earns no strike.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from enum import Enum, auto

@@ -1,7 +1,5 @@
 """Performs the operators' requests: a switchover, a drain, and the stop of a service."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 from typing import TypeAlias

@@ -20,8 +20,6 @@ A *setback* is a lapse of the lease that has cost something:
 A setback is named by the log index from which the leader led again, so the numbers only grow.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable

@@ -5,8 +5,6 @@ A leader times its heartbeats, but a follower has nothing to time. So it sends p
 and several may be on their way at once.
 """
 
-from __future__ import annotations
-
 import math
 
 from attrs import frozen

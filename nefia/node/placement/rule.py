@@ -9,8 +9,6 @@ There are two ways to move. A *switchover* stops the services in order and commi
 a leader that works. A leader that fails *resigns* instead, which needs nothing but one message.
 """
 
-from __future__ import annotations
-
 import math
 
 from nefia.api.remarks import Cause, causes

@@ -1,7 +1,5 @@
 """What the members send each other in a survey (`reach`)."""
 
-from __future__ import annotations
-
 from attrs import frozen
 
 from nefia.net.call import Call

@@ -1,7 +1,5 @@
 """Applies committed entries to the state machine, and settles the proposals and reads for them."""
 
-from __future__ import annotations
-
 import heapq
 import time
 import traceback

@@ -9,8 +9,6 @@ An *effort* of 1 is the work of changing one small record. The leader does not k
 tasks a command will change, so it assumes the largest task, whose effort is `task_effort`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Any

@@ -4,8 +4,6 @@ An honest leader sends nothing that a voter does not support. So an unsupported 
 on arrival: once stored and committed, it would stop this node now and at every start.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from nefia.base.errors import InvalidArgument, NewerFormat, TooLarge

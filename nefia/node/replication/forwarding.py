@@ -5,8 +5,6 @@ Requests and answers travel as the JSON lines of the admin API, inside a call be
 have happened. The client then gets OutcomeUnknown, with the request id under which it can retry.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Awaitable, Callable, Hashable, Sequence

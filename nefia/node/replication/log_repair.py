@@ -8,8 +8,6 @@ entries (log matching, Raft paper 5.3). Entries that all members have compacted 
 instead (`node.snapshot.repair`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 import structlog

@@ -1,7 +1,5 @@
 """A value that one task waits for and another supplies."""
 
-from __future__ import annotations
-
 import trio
 from outcome import Error, Value
 

@@ -6,8 +6,6 @@ a task: the proposer is called back, once for all its changes in an entry, and d
 once a pass.
 """
 
-from __future__ import annotations
-
 import math
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable, Hashable, Iterable, Sequence

@@ -5,8 +5,6 @@ brings a message, a finished write or a proposal runs the pass itself, and `run`
 that timers need. This module makes no protocol decisions.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
 from functools import partial

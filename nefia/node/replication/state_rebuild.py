@@ -6,8 +6,6 @@ is built from the newest earlier snapshot and the log. This time the command has
 (`Machine.apply`), and the entries committed meanwhile follow. The leader keeps leading throughout.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 

@@ -12,8 +12,6 @@ A voter that stays unreachable for a heartbeat timeout is passed over, even if i
 because a majority has to be able to start without it. docs/design/guarantees.md states that limit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from itertools import takewhile

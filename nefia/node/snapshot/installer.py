@@ -7,8 +7,6 @@ two entries. A snapshot requested for a repair (`node.snapshot.repair`) takes th
 A snapshot's *place* is the index and term of its last entry, with the members at that entry.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -14,8 +14,6 @@ only a leader can end that restore. If there is none for long, the member restar
 `SnapshotRepair._restart_if_stuck_in_restore`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from functools import partial

@@ -9,8 +9,6 @@ The entries after the snapshot stay in the log until the follower has caught up.
 cluster could compact them first, and the follower would need one snapshot after another for ever.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from typing import Protocol

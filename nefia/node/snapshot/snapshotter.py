@@ -22,8 +22,6 @@ chunk. Encoding in the thread would be no better: the loop would then wait for t
 after each of its system calls.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable

@@ -5,8 +5,6 @@ The operator has signed its digest, so it can be fetched from any member. It may
 no witness gets it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path

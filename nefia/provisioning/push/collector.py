@@ -7,8 +7,6 @@ Version 0 is the state before the first push. Even the sender of that push asks 
 the operator had edited its files in place. Other local edits stay on the node where they were made.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

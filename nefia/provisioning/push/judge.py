@@ -4,8 +4,6 @@ A version passes once each service that it has changed is ready, and has stayed 
 fails at the first failure of one of them, or if they get nowhere.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Sequence
 

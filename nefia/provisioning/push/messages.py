@@ -4,8 +4,6 @@ A *bundle* is the packed files of one version, and a *statement* is the operator
 Each request's docstring says what the receiver does. The package's docstring has their order.
 """
 
-from __future__ import annotations
-
 from typing import Any, TypeAlias
 
 from attrs import frozen

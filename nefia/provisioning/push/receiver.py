@@ -6,8 +6,6 @@ operator. This node *accepts* the statement once it has verified the signature. 
 node starts no service.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial

@@ -4,8 +4,6 @@ An example is a program that is not installed, or an interface that does not exi
 *obstacle* would make a leader ineligible, so the push would cause a failover.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Container, Iterable, Mapping, Sequence
 from contextlib import suppress

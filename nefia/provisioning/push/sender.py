@@ -7,8 +7,6 @@ then commits the statement to the log, which begins the trial, and waits for the
 push is noted on disk as *pending* until the commit, so that `run` can finish it after a crash.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import shlex

@@ -10,8 +10,6 @@ checked here: whether a `before_start` has begun, and whether a rollback would n
 The trial's record also says whose `migrate` is due, which the supervisor asks before each start.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 

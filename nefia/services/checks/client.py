@@ -1,7 +1,5 @@
 """Runs check commands through the `helper` process, and gets a result even if a command hangs."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Mapping, Sequence

@@ -10,8 +10,6 @@ runs its own at once, which shows the leader whether the change affects both. A 
 `Condition` counts as one more `can_run`, and so does a `role`.
 """
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Awaitable, Callable, Iterator, Sequence

@@ -4,8 +4,6 @@ Commands run below a helper process (`client`), and the kernel reports changes o
 (`links`), so nothing here can block the event loop or the guard.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 

@@ -10,8 +10,6 @@ error is "" if the command exited with 0. Its first line is `[READY, ""]`. When 
 kills its checks and exits. `client` is the daemon's side.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

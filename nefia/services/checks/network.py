@@ -3,8 +3,6 @@
 Each returns its error, or "" on success. The caller has to set a time limit.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import ssl

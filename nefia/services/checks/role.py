@@ -8,8 +8,6 @@ finding is only a notice until `role_grace` is over. Every server keeps that tim
 failover does not restart it.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 

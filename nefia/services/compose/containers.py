@@ -1,7 +1,5 @@
 """Lists containers, and judges whether those of one start do what their project says."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Turns the project that a start has resolved and judged into the file that the guard starts."""
 
-from __future__ import annotations
-
 import math
 import os
 import zlib

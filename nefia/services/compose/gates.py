@@ -7,8 +7,6 @@ is why the file is in /etc. `guard.kinds.systemd.GatedSlice` closes a slice that
 All functions block.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Collection, Iterator
 from pathlib import Path

@@ -6,8 +6,6 @@ typed, which makes the containers again outside their slice. Every node looks fo
 second.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial

@@ -5,8 +5,6 @@ hands their anonymous volumes on. It leaves all others, which keep their names, 
 start again while the slice is open. No volume is ever deleted.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 

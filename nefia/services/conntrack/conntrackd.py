@@ -5,8 +5,6 @@ generated files are in /run, so its package's files in /etc stay untouched and n
 disk. Sources: conntrackd(8), conntrackd.conf(5).
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import struct

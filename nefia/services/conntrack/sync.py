@@ -5,8 +5,6 @@ leader commits them to its own kernel before it starts any service. This is best
 is reported and costs connections, but it never keeps the virtual IPs down.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager, suppress

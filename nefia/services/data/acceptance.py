@@ -11,8 +11,6 @@ the data of `shop` from node-1:
 A service that is to use another directory than before needs such a copy too.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator, Sequence
 

@@ -8,8 +8,6 @@ token in its name, since NFS may have no attributes. Clean-ups such as `find -mt
 The service's user owns these directories, so nothing here follows a link inside them.
 """
 
-from __future__ import annotations
-
 import calendar
 import errno
 import grp

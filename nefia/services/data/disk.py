@@ -1,7 +1,5 @@
 """Reads the directories of the services' data in threads, since a share may hang."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable
 from functools import partial

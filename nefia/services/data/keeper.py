@@ -6,8 +6,6 @@ holder of `data` is preferred among equally healthy nodes (`placement.rule`), an
 not see a token is ineligible.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial

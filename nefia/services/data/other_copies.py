@@ -6,8 +6,6 @@ copy is the right one, so it shows them all, and the operator names the holder. 
 up, and so does not take `--accept-loss`, which must not become a habit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from attrs import frozen

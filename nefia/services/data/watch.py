@@ -8,8 +8,6 @@ A directory that cannot be read proves neither. Its server may only be restartin
 waits for that just as this does. That is a fault, and ends nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from nefia.api.remarks.data import DataMissing

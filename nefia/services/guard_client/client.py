@@ -18,15 +18,13 @@ services. *Kept* services are the virtual IPs and tunnels that the guard leaves 
 after the lease has lapsed, in case this node resumes its term.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import signal
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 import structlog
@@ -77,9 +75,7 @@ from nefia.services.guarded.external_service import ExternalService
 from nefia.services.guarded.promotions import Promotions
 from nefia.services.interface import Remains
 from nefia.services.kinds import kind_of
-
-if TYPE_CHECKING:
-    from nefia.services.compose.keeper import ProjectKeeper
+lazy from nefia.services.compose.keeper import ProjectKeeper
 
 UNIT_ONLY = "NEFIA_GUARD"
 """If this variable is `unit`, systemd runs the guard, and the daemon never starts one itself."""

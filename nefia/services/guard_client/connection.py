@@ -1,7 +1,5 @@
 """The daemon's end of one connection to a guard."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

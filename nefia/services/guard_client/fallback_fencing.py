@@ -4,8 +4,6 @@ The next guard does the same and more, but it may come late or never, and a lead
 gives up leadership after a second.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path

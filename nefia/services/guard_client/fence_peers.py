@@ -4,8 +4,6 @@ The proof goes to the other members' Raft ports. The guard resolves no names, an
 when the proof is sent, so the daemon gives it the IP addresses in advance.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import structlog

@@ -10,8 +10,6 @@ while the daemon asks for a new tenure. It is out of date when it arrives, so on
 answers the newest request makes the guard READY.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 import trio

@@ -1,7 +1,5 @@
 """The daemon's object for a Compose project, and the eligibility check of such projects."""
 
-from __future__ import annotations
-
 import secrets
 import subprocess
 from collections.abc import Mapping, Sequence

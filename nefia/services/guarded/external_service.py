@@ -1,12 +1,10 @@
 """The daemon's objects for the services that the guard runs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol, cast
+from typing import Any, Protocol, cast
 
 import trio
 from attrs import evolve
@@ -48,10 +46,7 @@ from nefia.services.guarded.hook_script import build_hook_script
 from nefia.services.guarded.promotions import Promotions
 from nefia.services.interface import Remains, Tenure
 from nefia.services.phases import OPERATOR_RESTARTS, OPERATOR_STOPS
-
-if TYPE_CHECKING:
-    from nefia.services.compose.keeper import ProjectKeeper
-
+lazy from nefia.services.compose.keeper import ProjectKeeper
 
 POLL_SECONDS = 3.0
 """The pause between checks of a tunnel's interface, and of the guard's last status."""

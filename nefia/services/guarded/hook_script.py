@@ -9,8 +9,6 @@ The guard calls the script with a *stage* as its argument: `create`, `post-up`, 
 listens on after PostUp, and `.pre-down` says that PreDown has run.
 """
 
-from __future__ import annotations
-
 import os
 from shlex import join, quote
 

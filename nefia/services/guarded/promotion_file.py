@@ -5,8 +5,6 @@ the JSON that follows. It lies beside the data directory and in no backup, becau
 machine, whatever cluster that belongs to. All functions may block on the disk.
 """
 
-from __future__ import annotations
-
 import os
 import zlib
 from collections.abc import Sequence

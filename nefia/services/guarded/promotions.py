@@ -8,8 +8,6 @@ the hooks of dead guards in `Configure`, and accepts no tenure until it has demo
 and does not stop it: the services after it, such as a virtual IP, must start.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

@@ -5,8 +5,6 @@ policy, and nefia does once no other container runs. Beside running containers, 
 restart policy is not meant to be restarted, so its exit is a failure.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from datetime import datetime
 

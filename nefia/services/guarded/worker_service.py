@@ -3,8 +3,6 @@
 A worker may also exit with 0 in order to be started afresh (`interface.BatchEnded`).
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from nefia.base.errors import ServiceFailed

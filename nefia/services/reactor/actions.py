@@ -4,20 +4,19 @@ Each is performed at least once. A failure raises `ActionFailed`, whose message 
 task.
 """
 
-from __future__ import annotations
-
 import hmac
 import time
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self
 
 import msgspec
 import structlog
 import trio
 from attrs import field, frozen
 from outcome import Outcome
+lazy from httpx2 import AsyncClient
 
 from nefia import __version__
 from nefia.base.accounts import Account
@@ -42,9 +41,6 @@ from nefia.guard.kinds.systemd import own_unit
 from nefia.services.reactor.events import HostEvent
 from nefia.services.reactor.rules import rendered_argument, rendered_values
 from nefia.tls.https import client_context
-
-if TYPE_CHECKING:
-    from httpx2 import AsyncClient
 
 OUTPUT_SECONDS = 0.5
 """How long to keep reading after a command has exited, if a child still holds its output open."""

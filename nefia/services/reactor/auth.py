@@ -1,7 +1,5 @@
 """Authentication of beacons: the Reactor's TLS certificate and its bearer tokens."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from hashlib import sha256

@@ -5,8 +5,6 @@ cursor moves only after the tasks are committed. If the leader dies in between, 
 processes the same lines again, and the tasks' keys prevent duplicates.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import msgspec

@@ -7,8 +7,6 @@ An error concerns one message, and the connection stays open. `again` says wheth
 same event, here or at the next leader, may succeed.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 import msgspec

@@ -4,8 +4,6 @@ A *beacon* is a program that sends events to the Reactor over a WebSocket. Its t
 which hosts the connection may send. It is checked in the handshake, and again at each reload.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress

@@ -9,8 +9,6 @@ the task, its successor repeats the action.
 `nefia.alerts` has an outbox of its own, in another queue.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress

@@ -5,8 +5,6 @@ as an event does. trio-websocket counts only the bytes of messages, so the frame
 between it and the socket.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import trio

@@ -9,8 +9,6 @@ or URL stays in the leader's configuration, so neither an event nor a client tha
 choose it. Such an action is a *target*, and its name takes the place of the task's host.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator
 from fnmatch import translate

@@ -1,7 +1,5 @@
 """Sends one event to the leader's Reactor, for `nefia event send`."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from ssl import SSLCertVerificationError, SSLContext, SSLError

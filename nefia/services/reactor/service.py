@@ -1,7 +1,5 @@
 """The `reactor` service, which the supervisor starts and stops with leadership."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any

@@ -5,8 +5,6 @@ The members compare them, to find a node that would use a wrong interface
 (`node.monitors.virtual_ip_networks`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from ipaddress import ip_address
 

@@ -1,7 +1,5 @@
 """Listens for other machines that use an address as their own (RFC 5227, section 2.4)."""
 
-from __future__ import annotations
-
 import ctypes
 import socket
 import struct

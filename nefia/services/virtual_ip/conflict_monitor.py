@@ -4,8 +4,6 @@ A node removes a virtual IP that it has without running its service. The node th
 probes for other owners, and answers their claims (`conflicts`). Both become status warnings.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress

@@ -8,8 +8,6 @@ A member's conflict needs nobody's attention once it is over. Any other machine 
 its warning stays for a while.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TypeAlias

@@ -1,7 +1,5 @@
 """Finds the interfaces that virtual IPs need and this machine lacks, before any service starts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 

@@ -3,8 +3,6 @@
 When another machine has used a virtual IP, this tells an earlier leader from a stranger.
 """
 
-from __future__ import annotations
-
 import trio
 
 from nefia.base.errors import NefiaError

@@ -4,8 +4,6 @@
 push and a join apply it to one that is not in force yet.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing

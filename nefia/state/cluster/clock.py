@@ -6,8 +6,6 @@ a TTL or lease by more than the failover takes. Only the time in entries changes
 in heartbeats only lets a successor continue the clock.
 """
 
-from __future__ import annotations
-
 
 class ClusterClock:
     """Each node's estimate of cluster time: the leader's last reading plus the local time since.

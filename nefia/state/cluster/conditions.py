@@ -4,8 +4,6 @@ A condition is open from a `ConditionBegan` to the `ConditionEnded` with the sam
 is bounded, so the leader repeats a beginning before it drops out (`node.conditions.recorder`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from attrs import frozen

@@ -7,8 +7,6 @@ The cluster also records which directories each service has started on. So it no
 that would leave its data, whether by a push, a reload, a restart or an edited Compose file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from hashlib import sha256
 from typing import TypeAlias

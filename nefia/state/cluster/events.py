@@ -7,8 +7,6 @@ shown. Below that level it is the sentence, as in old data. Every
 member stores the text that the leader proposed, so all have the same digest either way.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Union
 

@@ -7,8 +7,6 @@ the leader's wall clock, which converts the cluster time of later notes to UTC. 
 their times when a clock jumps, or when an outage of the whole cluster stops cluster time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nefia.api.history import CommandFailed, Happening, MembersChanged, Moved

@@ -4,8 +4,6 @@ They are stored as `Remember` values under reserved service names. Only leaders 
 every node reads them. Times are milliseconds of cluster time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 from collections.abc import Set as AbstractSet
 from typing import Annotated

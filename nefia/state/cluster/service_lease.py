@@ -8,8 +8,6 @@ its predecessor's lease must have run out. This record can spare it the wait in 
   proof that the services have stopped (`base.commitment`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nefia.raft.timing import epoch_of

@@ -5,8 +5,6 @@ checks only that versions rise. Each node verifies the signature before it acts 
 because the trusted key is in the node's own files. Restoring a snapshot changes no statement.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode, b64encode
 from collections.abc import Iterable
 from typing import TypeAlias

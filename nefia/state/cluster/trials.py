@@ -9,8 +9,6 @@ The leader judges (`provisioning.push.trials`). The state only keeps the verdict
 the next push, or with a `before_start` that makes going back harmful.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import takewhile
 

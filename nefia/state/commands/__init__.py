@@ -12,8 +12,6 @@ Commands are msgspec structs, not attrs classes, because every node builds or de
 change. A batch decodes in a tenth of the time that hooks in Python would take.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, TypeAlias, Union
 
 from nefia.state.commands.approvals import *  # noqa: F403

@@ -6,8 +6,6 @@ a deadline. A device can also have a *lifetime*: it expires unless its person's 
 `state.tunnels.approvals` applies the commands.
 """
 
-from __future__ import annotations
-
 from nefia.base.errors import InvalidArgument
 from nefia.state import limits
 from nefia.state.commands.command import Command

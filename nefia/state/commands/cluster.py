@@ -1,7 +1,5 @@
 """Commands about the cluster itself: time, history, restores, tenures and embedded machines."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, TypeAlias
 
 import attrs

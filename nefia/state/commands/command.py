@@ -6,8 +6,6 @@ A client may repeat a request under the same request id. The state recognizes th
 A *later field* is a field that was added after its command had been released (`state.levels`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from operator import attrgetter

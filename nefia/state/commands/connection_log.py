@@ -3,8 +3,6 @@
 The log says which device was connected to the VPN, and when (`state.tunnels.connection_log`).
 """
 
-from __future__ import annotations
-
 from nefia.api.hub.connection_log import MAX_RETENTION_MS
 from nefia.state.commands.command import Command
 from nefia.state.records import Identity

@@ -1,7 +1,5 @@
 """The command that sets up a hub's name server."""
 
-from __future__ import annotations
-
 from nefia.base.errors import InvalidArgument
 from nefia.state.commands.command import Command
 from nefia.state.records import TunnelDns

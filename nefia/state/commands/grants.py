@@ -1,7 +1,5 @@
 """Commands for invitations and sign-ins (`state.tunnels.grants`), and for what they allow."""
 
-from __future__ import annotations
-
 from typing import Annotated, TypeAlias
 
 from nefia.api.hub.grants import MAX_PERSON_CHARACTERS, MAX_VALID_MS

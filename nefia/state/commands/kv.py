@@ -1,7 +1,5 @@
 """The commands of the key-value store."""
 
-from __future__ import annotations
-
 from nefia.state import limits, validation
 from nefia.state.commands.command import Command
 from nefia.state.validation import between

@@ -4,8 +4,6 @@ The leader verifies the signatures before it proposes a command. `state.tunnels.
 it. A sign-in is stored as a *grant*, so a command that signs somebody in carries an `AddGrant`.
 """
 
-from __future__ import annotations
-
 from nefia.state import limits
 from nefia.state.commands.command import Command
 from nefia.state.commands.grants import AddGrant, RevokeGrants

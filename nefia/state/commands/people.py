@@ -5,8 +5,6 @@ in. If an administrator asks through the portal, a command's `by` is the hash of
 command is refused if that sign-in has ended meanwhile.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ The log holds them only *sealed*: encrypted with a key that derives from the hub
 the hub gets a new key, the leader seals them again.
 """
 
-from __future__ import annotations
-
 from nefia.state.commands.command import Command, CommandPart
 from nefia.state.records import SealedSecret
 from nefia.state.validation import between, printable

@@ -1,7 +1,5 @@
 """Commands that change sessions (`state.sessions`)."""
 
-from __future__ import annotations
-
 from msgspec.structs import force_setattr
 
 from nefia.state import limits

@@ -1,7 +1,5 @@
 """Commands that change tasks (`state.queue.tasks`)."""
 
-from __future__ import annotations
-
 from typing import Annotated, TypeAlias
 
 from msgspec.structs import astuple

@@ -1,7 +1,5 @@
 """The commands that change the hub and record that in the history, in one log entry."""
 
-from __future__ import annotations
-
 from typing import TypeAlias
 
 from nefia.state import limits

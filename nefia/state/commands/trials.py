@@ -1,7 +1,5 @@
 """Commands about the trial of a pushed version (`state.cluster.trials`)."""
 
-from __future__ import annotations
-
 from nefia.state.commands.command import Command
 from nefia.state.records import Fallback, Statement, Trial
 

@@ -6,8 +6,6 @@ commands, `service` is the tunnel's name. "The leader's file" is the tunnel's Wi
 leader, which the state machine cannot read.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Literal
 
 import msgspec

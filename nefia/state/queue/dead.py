@@ -10,8 +10,6 @@ schedule, they do so if they have the same payload.
 nefia's own queues have no outstanding tasks.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import TypeAlias
 

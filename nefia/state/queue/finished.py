@@ -18,8 +18,6 @@ have bounds of their own, so a noisy host cannot stop the pushes of an applicati
 Nothing here is replicated: it all follows from the tasks.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections.abc import Iterable, Iterator

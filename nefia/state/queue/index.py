@@ -8,8 +8,6 @@ Within a bucket, tasks are grouped by stage. `TaskIndex.stage_of` defines a task
 adding and removing it.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_left
 from collections import Counter, defaultdict

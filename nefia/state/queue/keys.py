@@ -8,8 +8,6 @@ A key is held for a day, but its task may be evicted after a minute (`finished`)
 payload.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Callable, Iterable

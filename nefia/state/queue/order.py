@@ -14,8 +14,6 @@ time. Other claims ignore them. Only `hosts` and `places` are replicated. They c
 the state's limit, because they fit into what a host's index and an unsuccessful task count.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import TypeAlias
 

@@ -4,8 +4,6 @@ A nightly backup, for example, gets one task a day from `nefia queue push --peri
 queue and a host that have such tasks, and a *period* is the time for which one task stands.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 

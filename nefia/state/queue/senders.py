@@ -5,8 +5,6 @@ digest of the sender. The counts therefore derive from the tasks alone: they are
 and a failover gives a noisy sender no fresh share. `memory_limit` sets the bounds.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from hashlib import blake2b

@@ -8,8 +8,6 @@ What is left may still exceed the half: results of the last minute, keys, failed
 a written `task_retention` keeps. New tasks would only add to it, so the entry's pushes are refused.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 

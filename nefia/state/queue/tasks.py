@@ -33,8 +33,6 @@ is later.
 From feature level 11 on, a client's push is refused if its key stands for another task (`keys`).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from functools import lru_cache, partial

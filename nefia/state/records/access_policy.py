@@ -7,8 +7,6 @@ each target of a flat rule is one that somebody has written.
 Log entries are checked with this code, so a change needs a new feature level.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Mapping
 from functools import lru_cache

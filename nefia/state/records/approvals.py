@@ -1,7 +1,5 @@
 """The records that say when the provider's approval runs out."""
 
-from __future__ import annotations
-
 from nefia.state import limits
 from nefia.state.records.record import Restore, Stored, TunnelRecord
 from nefia.state.records.tunnels import TUNNEL, Identity

@@ -1,7 +1,5 @@
 """The records of the cluster itself. The digest hashes attrs classes with their fields' names."""
 
-from __future__ import annotations
-
 from attrs import frozen
 
 from nefia.base.errors import InvalidArgument

@@ -1,7 +1,5 @@
 """The records of the connection log, which says who was connected to a hub, and when."""
 
-from __future__ import annotations
-
 from nefia.api.hub.connection_log import MAX_RETENTION_MS
 from nefia.state import limits, validation
 from nefia.state.records.record import Restore, Stored, TunnelRecord

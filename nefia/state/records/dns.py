@@ -1,7 +1,5 @@
 """The record of a hub's name server."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated
 

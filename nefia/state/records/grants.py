@@ -6,8 +6,6 @@ stores a grant with the hash of that secret. Whoever shows the secret may add on
 do not need.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Annotated
 

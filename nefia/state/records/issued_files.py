@@ -4,8 +4,6 @@ nefia cannot change a file that is on somebody's phone. If the routes or the DNS
 later, this record tells which devices have an outdated file.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from nefia.state.levels import Since

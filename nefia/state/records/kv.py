@@ -1,7 +1,5 @@
 """The record of the key-value store."""
 
-from __future__ import annotations
-
 from nefia.state import limits, validation
 from nefia.state.records.record import Record, Restore, Stored, Value, size_in_answer
 from nefia.state.validation import between

@@ -3,8 +3,6 @@
 Each outcome is encoded with its tag first, and a tag is never reused.
 """
 
-from __future__ import annotations
-
 from typing import ClassVar, TypeAlias
 
 from nefia.api.hub.portal import Reason

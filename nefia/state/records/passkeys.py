@@ -1,7 +1,5 @@
 """The record of an administrator's passkey."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from nefia.state import limits

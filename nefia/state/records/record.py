@@ -4,8 +4,6 @@ Each class of record declares a `Stored`: how snapshots name it, what its key is
 does with it. `KINDS` collects the classes, so the codec needs no list of its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from enum import Enum, auto
 from json.encoder import encode_basestring

@@ -1,7 +1,5 @@
 """The secrets that the leader gets from outside, and that its successor needs."""
 
-from __future__ import annotations
-
 from nefia.state.records.record import Restore, Stored, TunnelRecord
 from nefia.state.validation import between, not_empty
 

@@ -1,7 +1,5 @@
 """The trials of pushed versions (`state.cluster.trials`)."""
 
-from __future__ import annotations
-
 from typing import Literal, TypeAlias
 
 from nefia.base.text import printable

@@ -1,7 +1,5 @@
 """The records of tunnels: their peers, defaults and access rules."""
 
-from __future__ import annotations
-
 from base64 import b32encode
 from collections import Counter
 from enum import StrEnum

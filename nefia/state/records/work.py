@@ -1,7 +1,5 @@
 """The records of SSH sessions and of the task queue."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from attrs import frozen

@@ -4,8 +4,6 @@ A tunnel is restricted for as long as it has a record, even one without rules. O
 rules off deletes the record, so revoking the last rule does not open a tunnel.
 """
 
-from __future__ import annotations
-
 from itertools import product
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Stores when the provider's approval of a person or a device begins to run out."""
 
-from __future__ import annotations
-
 from attrs import frozen
 
 from nefia.state.commands import (

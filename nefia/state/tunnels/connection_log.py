@@ -11,8 +11,6 @@ many entries a day, which keeps it from pushing its own past out of the log. A d
 many entries in all. And the whole log takes only a share of the state.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import TypeAlias
 

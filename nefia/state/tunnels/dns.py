@@ -1,7 +1,5 @@
 """Stores the settings of the hubs' name servers. They are too few to count against the limit."""
 
-from __future__ import annotations
-
 from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.state.commands import SetTunnelDns
 from nefia.state.records import Outcome, Refusal, TimeOutcome, TunnelDns

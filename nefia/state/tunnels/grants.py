@@ -4,8 +4,6 @@ Only their hashes are stored. No restore brings one back, and `Tunnels` voids th
 recovery, since the entry that used or revoked one may have been lost.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Hashable
 from itertools import islice

@@ -8,8 +8,6 @@ Below feature level 6, commands copied the group in force into the profile. Thos
 the device's group, person or routing changes.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from nefia.state.records import Identity, PeerProfile, TunnelPeer

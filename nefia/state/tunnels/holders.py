@@ -7,8 +7,6 @@ The messages of refusals are replicated with request ids, so rewording one needs
 level. Their hints are not: the leader makes the same checks first, and raises the whole error.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from nefia.base.errors import Conflict, InvalidArgument, TooLarge

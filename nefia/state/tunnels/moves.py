@@ -8,8 +8,6 @@ The former identity stays behind as suspended. Otherwise going back to the forme
 admit somebody whom an administrator has suspended under the new identity.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from nefia.state.commands import ChangePerson, MovePerson

@@ -1,7 +1,5 @@
 """Stores passkeys, and signs their holders in. They are too few to count against the limit."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from nefia.api.hub.passkeys import MAX_PASSKEYS, MAX_PASSKEYS_PER_PERSON

@@ -10,8 +10,6 @@ tunnel share a name or an address.
 The texts of refusals are replicated with request ids, so rewording one needs a new feature level.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager

@@ -3,8 +3,6 @@
 Even a deleted person keeps a record, since a sign-in could otherwise bring back a leaver.
 """
 
-from __future__ import annotations
-
 from attrs import frozen
 from msgspec.structs import replace
 

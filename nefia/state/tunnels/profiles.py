@@ -5,8 +5,6 @@ go into the device's own file: routes, DNS, MTU and keepalive. All of it needs f
 record whose fields all have their default values is not stored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from msgspec.structs import asdict, replace

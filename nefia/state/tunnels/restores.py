@@ -4,8 +4,6 @@ An operator restores last night's snapshot to get one key of the store back. Tha
 off a device that was added since, nor let in one that was removed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ asks these functions, so a device that is added or rotated later is bound like t
 Log entries ask them too, so a change needs a new feature level.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 from typing import NamedTuple, TypeAlias
 

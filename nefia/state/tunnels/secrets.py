@@ -3,8 +3,6 @@
 The state sees them only *sealed*: encrypted with a key that derives from the hub's private key.
 """
 
-from __future__ import annotations
-
 from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.base.text import format_size
 from nefia.state.commands import Reseal, StoreSecret

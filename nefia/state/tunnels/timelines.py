@@ -5,8 +5,6 @@ The log has an entry for each stretch of time in which a device was connected to
 return too many entries, so its caller has to check each of them.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator
 from itertools import chain

@@ -5,8 +5,6 @@ the records that they are about. The leader makes the same rehearsal before it p
 takes its preview, its events and its answer from the result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from nefia.state.commands import AddGrant, AssignDevice, ChangePerson, Step

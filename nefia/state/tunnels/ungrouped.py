@@ -9,8 +9,6 @@ of the rules or of `openid.groups`. One such change could otherwise cut off all 
 Log entries ask these functions, so a change needs a new feature level.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from nefia.api.hub.access import ANY

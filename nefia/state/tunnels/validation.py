@@ -4,8 +4,6 @@ These values reach wg and ip, as root, on every later leader. So each has a stri
 cannot be taken for an option or begin a new line.
 """
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network

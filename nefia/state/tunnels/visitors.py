@@ -4,8 +4,6 @@ The leader has checked each request already, against what only it knows: the con
 tunnels' files. These rules are those that an earlier entry could have broken since then.
 """
 
-from __future__ import annotations
-
 from attrs import frozen
 from msgspec.structs import replace
 

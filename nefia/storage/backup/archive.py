@@ -8,8 +8,6 @@ A backup is held in memory, so that no secret is written unencrypted. Its snapsh
 no step makes a copy of that.
 """
 
-from __future__ import annotations
-
 import os
 import tarfile
 from collections.abc import Callable, Iterator, Mapping

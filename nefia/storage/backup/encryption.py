@@ -1,7 +1,5 @@
 """Encrypts and decrypts backups as streams, in the age format (age-encryption.org/v1)."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import Callable, Iterable, Sequence

@@ -4,8 +4,6 @@ A backup may hold three private keys: the node's, the CA's, and the *operator ke
 configuration pushes. The *pin* is the file with the public operator key that the node trusts.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Mapping

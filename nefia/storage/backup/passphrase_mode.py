@@ -4,8 +4,6 @@ pyrage cannot do that for us. It picks the scrypt work factor by the machine's s
 memory, aborts the process if that memory is missing, and does not stream.
 """
 
-from __future__ import annotations
-
 import hmac
 import os
 import re

@@ -5,8 +5,6 @@ a doubtful passphrase, and a restore tries several *spellings* of it. A spelling
 U+FFFD has replaced the bytes that were not UTF-8.
 """
 
-from __future__ import annotations
-
 import codecs
 import unicodedata
 from collections.abc import Iterator

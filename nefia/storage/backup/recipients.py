@@ -1,7 +1,5 @@
 """The public keys that a backup is encrypted for, and the private keys that open it."""
 
-from __future__ import annotations
-
 import codecs
 import re
 from collections.abc import Iterable

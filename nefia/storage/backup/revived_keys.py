@@ -5,8 +5,6 @@ key back in force, so the operator has to be told. The signs have only two sourc
 replicated state, which may be newer than its files, and what is left on this machine.
 """
 
-from __future__ import annotations
-
 import re
 import stat
 from collections.abc import Iterator, Mapping

@@ -5,8 +5,6 @@ with the newest log. That gives the cluster a new *lineage*, a random id by whic
 refuse the lost nodes. It returns a *ticket*, with which each other survivor runs `follow`.
 """
 
-from __future__ import annotations
-
 import secrets
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence

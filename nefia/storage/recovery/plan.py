@@ -6,8 +6,6 @@ recovery also starts a new *lineage*, a random id by which the survivors refuse 
 they return.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterator, Mapping, Sequence
 

@@ -4,8 +4,6 @@ A node keeps a copy of a log that was corrupt or discarded, and of entries that 
 overwritten. If acknowledged changes survive only in such a copy, the operator can continue from it.
 """
 
-from __future__ import annotations
-
 import secrets
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 `nefia snapshot save` writes such a file. The archive of `nefia backup` (`storage.backup`) has one.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import os

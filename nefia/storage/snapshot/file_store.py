@@ -9,8 +9,6 @@ A corrupt snapshot is renamed to `damaged-<term>-<index>`, and a valid one that 
 `discarded-<term>-<index>`. One that the disk fails to read keeps its name, since that may pass.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Iterator

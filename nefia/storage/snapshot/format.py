@@ -7,8 +7,6 @@ operator can read, and one line with its checksum. A backup (`nefia snapshot sav
 the metadata and then the data.
 """
 
-from __future__ import annotations
-
 import json
 import struct
 from collections import Counter

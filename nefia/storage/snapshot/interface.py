@@ -4,8 +4,6 @@ A snapshot is either complete and durable, or does not exist. A snapshot from an
 first: it grows, also across restarts, until it is complete. Then it is adopted or dropped.
 """
 
-from __future__ import annotations
-
 import gc
 from collections import deque
 from collections.abc import Callable, Iterator

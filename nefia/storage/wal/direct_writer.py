@@ -12,8 +12,6 @@ the event loop could deadlock with fsfreeze.
 An `IoThread` would do, but its jobs cost more CPU time than this write itself.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import threading

@@ -9,8 +9,6 @@ crash can tear only the last frame, by leaving some of its sectors zero. Every o
 corruption, and the frames after it can still be read.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

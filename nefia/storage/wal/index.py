@@ -8,8 +8,6 @@ A run's *base* is the entry just before its first one. For the first run, that i
 that a snapshot has replaced. An entry's *place* is its index and term; a frame's is its `Location`.
 """
 
-from __future__ import annotations
-
 import threading
 from array import array
 from bisect import bisect_right

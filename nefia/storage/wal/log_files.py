@@ -9,8 +9,6 @@ the last segment in use can hold data that never became durable. So opening the 
 segment's entries to a new one, and continues there.
 """
 
-from __future__ import annotations
-
 import math
 import os
 from collections import deque

@@ -6,8 +6,6 @@ corruption. With a `Gap`, entries are missing, but the end of the log is known. 
 node cannot tell what it has acknowledged, or how it has voted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple

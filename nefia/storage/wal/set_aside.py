@@ -12,8 +12,6 @@ A copy stays while a warning about lost entries names it (`storage.loss_file`).
 `nefia cluster recover --from-log` continues from any of them.
 """
 
-from __future__ import annotations
-
 import errno
 import filecmp
 import os

@@ -4,8 +4,6 @@ A change is acknowledged only after both files are durable. So each valid file h
 everything that was acknowledged, and the newer one can be used whatever happened to the other.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from functools import partial

@@ -7,8 +7,6 @@
 The package uses only what 0.6.0 has too, so that a test can run it against that release.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from random import Random
 

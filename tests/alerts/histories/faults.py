@@ -3,8 +3,6 @@
 The faults of one lane follow each other, and the lanes run side by side.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from random import Random

@@ -3,8 +3,6 @@
 The delays are those of docs/operate/alert-messages.md and the runbook, for the timeouts of `world`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from itertools import groupby, pairwise

@@ -1,7 +1,5 @@
 """Three real nodes with real alerts, and a record of what holds in each second."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, asynccontextmanager, suppress
 from typing import NamedTuple

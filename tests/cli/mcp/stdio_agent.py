@@ -1,7 +1,5 @@
 """The official MCP client, connected to `nefia mcp serve` over stdio."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any

@@ -4,8 +4,6 @@ It is on npm: `npm install -g @modelcontextprotocol/inspector@2.19.0`. The tests
 are skipped where `mcp-inspector` is not on the PATH.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """An agent lists, renames and deletes people. Their names are somebody else's text."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.cli.framework import Setup

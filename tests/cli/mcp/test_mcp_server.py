@@ -1,7 +1,5 @@
 """The MCP server in this process, against a fake daemon with canned answers."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

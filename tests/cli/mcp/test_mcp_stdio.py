@@ -1,7 +1,5 @@
 """`nefia mcp serve` over stdio with the official client, against real daemons."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The tools that the MCP server is expected to offer."""
 
-from __future__ import annotations
-
 READING = {
     "nefia.cluster.status",
     "nefia.cluster.members",

@@ -1,7 +1,5 @@
 """A real HTTP listener with canned answers."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 

@@ -1,7 +1,5 @@
 """A small HTTP client: one request, one connection."""
 
-from __future__ import annotations
-
 import trio
 from attrs import frozen
 

@@ -1,7 +1,5 @@
 """The shipped alert rules, run by Prometheus's `promtool` on the metrics of sample statuses."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The listener of real daemons: load balancers, metrics, and the page in a real browser."""
 
-from __future__ import annotations
-
 import json
 import tempfile
 import urllib.error

@@ -1,7 +1,5 @@
 """The HTTP listener with canned answers, over real sockets."""
 
-from __future__ import annotations
-
 import json
 import re
 from contextlib import suppress

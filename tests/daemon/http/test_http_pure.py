@@ -1,7 +1,5 @@
 """Health and metrics from a status, without a listener."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The status page in Chromium, with canned data instead of a daemon."""
 
-from __future__ import annotations
-
 import html
 import json
 import re

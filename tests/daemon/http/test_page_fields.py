@@ -1,7 +1,5 @@
 """The status page reads only declared fields. No type checker sees its script, so this one does."""
 
-from __future__ import annotations
-
 import re
 from importlib.resources import files
 

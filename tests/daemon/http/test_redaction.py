@@ -1,7 +1,5 @@
 """The listener shows nothing that a program has printed, and can be restricted to host names."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -3,8 +3,6 @@
 peers 10.77.0.0/24, fd77::/64 ── wg0  hub  lan ── server 10.1.0.2, fd01::2
 """
 
-from __future__ import annotations
-
 import re
 import socket
 import struct

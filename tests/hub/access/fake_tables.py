@@ -1,7 +1,5 @@
 """A tunnel with access rules, whose tables only record what they are given."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -3,8 +3,6 @@
 It imports nothing of nefia. A policy is the JSON of the admin API.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from ipaddress import ip_address, ip_network
 from random import Random

@@ -1,7 +1,5 @@
 """The replicated state of a portal, to which a test applies commands without a leader's checks."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 
 from msgspec.structs import replace

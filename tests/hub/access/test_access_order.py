@@ -1,7 +1,5 @@
 """The order in which a tunnel changes nftables and its link, with both faked."""
 
-from __future__ import annotations
-
 import threading
 from types import SimpleNamespace
 from unittest.mock import Mock

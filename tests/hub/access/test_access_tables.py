@@ -1,8 +1,6 @@
 """Access rules in the kernel. Where a test takes `is_removed`, it also runs without the mechanism
 that it is about, and sees the violation."""
 
-from __future__ import annotations
-
 import re
 import select
 import socket

@@ -1,7 +1,5 @@
 """A node whose kernel cannot close the members' ports to a tunnel is not eligible."""
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """For random policies, nefia's answers and the kernel agree with `policy_model`."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from itertools import product

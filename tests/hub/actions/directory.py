@@ -1,7 +1,5 @@
 """A provider that answers refreshes on simulated time, and the portal's rounds that ask it."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from itertools import count
 from typing import Any

@@ -1,7 +1,5 @@
 """An upstream name server's address, and a hub whose DNS is ready without dnsmasq."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.hub.actions import dns

@@ -6,8 +6,6 @@ its targets, and the portal must accept exactly its secrets. A step that opens t
 a device must have asked for that, and announced it. Leaders crash in the middle of steps.
 """
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from itertools import count
 from math import inf

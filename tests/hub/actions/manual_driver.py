@@ -1,7 +1,5 @@
 """Does each step of a history to nefia and to the manual's model, and compares the two."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import AsyncIterator, Awaitable

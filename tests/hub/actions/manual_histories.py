@@ -1,7 +1,5 @@
 """Random histories for the manual's model, and the shortening of one that fails."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Iterator
 from itertools import count

@@ -8,8 +8,6 @@ Each public method is something that an administrator, a visitor or the provider
 `Refused` if the manual forbids that. Times are seconds, and `now` is set from outside.
 """
 
-from __future__ import annotations
-
 from functools import wraps
 from math import inf
 

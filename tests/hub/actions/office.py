@@ -1,7 +1,5 @@
 """A simulated cluster with two tunnels and a portal, whose visitors the tests play."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager

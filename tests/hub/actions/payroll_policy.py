@@ -1,7 +1,5 @@
 """An access policy that lets finance reach the payroll, and other staff the rest of the office."""
 
-from __future__ import annotations
-
 POLICY = {
     "default": "none",
     "names": {"office": ["10.99.0.0/24"], "payroll": ["10.99.0.20/32"]},

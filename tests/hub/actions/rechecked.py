@@ -1,7 +1,5 @@
 """The random company of `entitlement`, with real rounds at a provider that rotates and fails."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 from functools import partial
 from math import inf

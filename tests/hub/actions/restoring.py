@@ -1,7 +1,5 @@
 """Saves a simulated office's state, restores it, and tells who has access."""
 
-from __future__ import annotations
-
 import math
 from itertools import count
 

@@ -1,7 +1,5 @@
 """A simulated office whose staff is rechecked with a provider."""
 
-from __future__ import annotations
-
 from tests.hub.actions.directory import Directory
 from tests.hub.actions.office import Office
 

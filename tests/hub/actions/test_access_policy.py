@@ -1,7 +1,5 @@
 """Names, exceptions, included groups and expectations, through the admin API."""
 
-from __future__ import annotations
-
 from unittest.mock import AsyncMock
 
 import pytest

@@ -1,7 +1,5 @@
 """Many devices get their people at once, and nobody overlooks a device of the same owner."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """The provider's approval runs out: for people who cannot be checked, and for their devices."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from random import Random
 from unittest.mock import AsyncMock, patch

@@ -1,7 +1,5 @@
 """nefia reads no meaning from a device's name."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

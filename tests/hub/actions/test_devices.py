@@ -1,7 +1,5 @@
 """Staff manage their own devices, and cannot get around what an administrator has decided."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """`tunnel add` gives a device to its person in the entry that adds it."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from random import Random
 

@@ -1,7 +1,5 @@
 """The settings of the hub's DNS, and the name servers of the files in use."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Nobody reaches more than was last granted, and nobody who is entitled is locked out."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.hub.actions.entitlement import Company

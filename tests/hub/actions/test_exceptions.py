@@ -1,7 +1,5 @@
 """After `allow GROUP TARGET --except X`, the group does not reach X."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

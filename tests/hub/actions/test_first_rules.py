@@ -1,7 +1,5 @@
 """A new hub keeps its devices to what their files route to. An existing hub keeps its rules."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.config.tunnel.wg_quick import parse_tunnel_file

@@ -1,7 +1,5 @@
 """A leaver's device that only a label or an old file knows of must not pass unnoticed."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.state.commands import AddTunnelPeerV4

@@ -1,7 +1,5 @@
 """Somebody forgets a device's group. It must not get a default that opens more than was meant."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.hub.people import claim_mapping

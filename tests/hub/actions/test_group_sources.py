@@ -1,7 +1,5 @@
 """A device stores only what an administrator gave it, and 0.4.0's copies are named and kept."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """What claims grant. Whoever matches no entry of `groups` gains nothing by that."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

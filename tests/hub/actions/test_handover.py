@@ -1,7 +1,5 @@
 """A leaver's laptop goes to an intern, and people change teams. Payroll never opens unannounced."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.admin.actions.context import Context

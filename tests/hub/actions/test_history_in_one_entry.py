@@ -1,7 +1,5 @@
 """A change of access is committed with its history, so a leader that dies next loses neither."""
 
-from __future__ import annotations
-
 from itertools import count
 from unittest.mock import AsyncMock
 

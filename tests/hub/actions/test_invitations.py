@@ -1,7 +1,5 @@
 """An invitation makes one peer, whatever happens to the cluster."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import msgspec

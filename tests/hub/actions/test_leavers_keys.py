@@ -1,7 +1,5 @@
 """A laptop leaves somebody who has no access. Their copy of its file must not work again."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """Access rules and grants on a cluster, also through upgrades, recoveries and restores."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

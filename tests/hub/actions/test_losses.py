@@ -1,7 +1,5 @@
 """All losses of one round are judged together, and an administrator can confirm the held ones."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 
 import pytest

@@ -1,7 +1,5 @@
 """After a lost answer, only the same browser gets another key, and only for a while."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """A revoked member's links and passkeys end, and a hub's new key opens what the old one sealed."""
 
-from __future__ import annotations
-
 import pytest
 from attrs import evolve
 

@@ -1,7 +1,5 @@
 """In random histories, each device gets the access that the manual promises."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.hub.actions import manual_model

@@ -1,7 +1,5 @@
 """People move to a new issuer with all that binds them, and a change says whom it leaves behind."""
 
-from __future__ import annotations
-
 import pytest
 from attrs import evolve
 

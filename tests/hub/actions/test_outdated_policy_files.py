@@ -1,7 +1,5 @@
 """Yesterday's policy file must not reopen payroll. A file in git needs no flag."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

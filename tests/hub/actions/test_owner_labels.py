@@ -1,7 +1,5 @@
 """An owner label binds nothing, so no command may succeed as if it did."""
 
-from __future__ import annotations
-
 from unittest.mock import AsyncMock
 
 import pytest

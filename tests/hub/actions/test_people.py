@@ -1,7 +1,5 @@
 """One decision about a person binds all that they own."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from attrs import evolve

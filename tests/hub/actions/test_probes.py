@@ -1,7 +1,5 @@
 """The hub's side of `nefia tunnel test`: whom it admits, with which rights, and for how long."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """A name in the hub's DNS follows the access policy, or is compared with it."""
 
-from __future__ import annotations
-
 import pytest
 from attrs import evolve
 

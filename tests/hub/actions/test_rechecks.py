@@ -1,7 +1,5 @@
 """The provider is asked again: who loses access, who has a grace, and whom status names."""
 
-from __future__ import annotations
-
 import re
 from functools import partial
 

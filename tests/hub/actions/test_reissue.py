@@ -1,7 +1,5 @@
 """A link for a new file replaces a device's key, and changes none of its rights."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.base.errors import Conflict

@@ -1,7 +1,5 @@
 """A restore leaves the VPN alone, unless it fills a cluster that has never had a peer."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from random import Random
 

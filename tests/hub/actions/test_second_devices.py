@@ -1,7 +1,5 @@
 """A guest's second device must not escape the limits of the first because nobody named them."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

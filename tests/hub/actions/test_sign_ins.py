@@ -1,7 +1,5 @@
 """Who is signed in, for how long, and what an administrator may do."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from attrs import evolve

@@ -1,7 +1,5 @@
 """The portal's socket serves only the portal's actions, and only a few at a time."""
 
-from __future__ import annotations
-
 import json
 import os
 import stat

@@ -1,8 +1,6 @@
 """The state's own rules, which hold even if an entry has come between the leader's check and its
 command, and what restores do to grants."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

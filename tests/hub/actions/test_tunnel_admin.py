@@ -1,7 +1,5 @@
 """The requests about a tunnel's peers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

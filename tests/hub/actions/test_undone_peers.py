@@ -1,7 +1,5 @@
 """A peer that a restore of 0.10.0 has undone stays out, and keeps its address."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.base.errors import Conflict

@@ -1,7 +1,5 @@
 """Sealed secrets reach the next leader, and nobody who lacks the tunnel's key."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -3,8 +3,6 @@
 `test_answer_table.py` checks the real kernel's side of that.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Iterator
 from ipaddress import IPv4Address, ip_interface

@@ -64,8 +64,6 @@ A week takes about a minute of CPU, so mark its test `release`. `simulated_hub.p
 office to the detectors. Whoever writes an ordinary week should read neither it nor them.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """The table that counts questions and answers, in a real kernel, and the watch that reads it."""
 
-from __future__ import annotations
-
 import random
 import socket
 import struct

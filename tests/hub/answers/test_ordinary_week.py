@@ -4,8 +4,6 @@ The week was written without reading the detectors, and its habits and figures a
 offices behave. If it raises an alert, keep the habit that causes it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from random import Random
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """A hub's answers, for a fake daemon."""
 
-from __future__ import annotations
-
 from nefia.base.errors import OutcomeUnknown
 from tests.cli.fake_daemon import FakeDaemon
 

@@ -1,7 +1,5 @@
 """A fake machine on which `nefia setup` runs."""
 
-from __future__ import annotations
-
 from ipaddress import ip_interface
 from pathlib import Path
 

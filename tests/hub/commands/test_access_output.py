@@ -1,7 +1,5 @@
 """How access rules, the effect of a change, and those who reach a target are printed."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from nefia.api.hub.access import AccessRules, GroupAccess, Rule

@@ -1,7 +1,5 @@
 """The commands for access rules."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

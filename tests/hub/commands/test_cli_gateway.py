@@ -1,7 +1,5 @@
 """`nefia tunnel gateway`: the files that it edits, and when it leaves them as they were."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

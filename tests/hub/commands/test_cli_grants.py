@@ -1,7 +1,5 @@
 """The commands for invitations and sign-ins."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

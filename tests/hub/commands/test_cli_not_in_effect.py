@@ -1,7 +1,5 @@
 """A command that takes access away succeeds only if that access has ended."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.base.errors import EXIT_FAILED, NoLeader

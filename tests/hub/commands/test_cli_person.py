@@ -1,7 +1,5 @@
 """The commands for people."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

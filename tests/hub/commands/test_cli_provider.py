@@ -1,7 +1,5 @@
 """The commands that confirm held losses and move people, and the preview of a push."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

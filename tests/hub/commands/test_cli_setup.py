@@ -1,7 +1,5 @@
 """`nefia setup` up to the start of the units. tests/trials/test_first_hub.py goes on from there."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

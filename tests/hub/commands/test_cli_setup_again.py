@@ -1,7 +1,5 @@
 """`nefia setup` continues on a machine whose files are written."""
 
-from __future__ import annotations
-
 from nefia.cli import units
 from nefia.cli.hub.setup import questions
 from tests.cli.fake_daemon import FakeDaemon

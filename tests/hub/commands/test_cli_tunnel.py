@@ -1,7 +1,5 @@
 """`nefia tunnel`: the files that it writes, and its requests to the daemon."""
 
-from __future__ import annotations
-
 import json
 import stat
 from ipaddress import ip_interface

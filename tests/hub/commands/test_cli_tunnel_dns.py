@@ -1,7 +1,5 @@
 """What `nefia tunnel dns` and `nefia setup` ask, send and print about the hub's DNS."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from nefia.cli.hub.tunnel import dns

@@ -1,7 +1,5 @@
 """`nefia tunnel show`, `set`, `defaults` and `rotate`, and the settings in `add` and `list`."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The parts of `nefia tunnel test` that need no network."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """A gateway in the real kernel, without a daemon."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import ExitStack, closing
 

@@ -1,7 +1,5 @@
 """Sample connections of a gateway."""
 
-from __future__ import annotations
-
 import socket
 from ipaddress import ip_address, ip_interface
 

@@ -1,7 +1,5 @@
 """A node that does nothing but copy connections."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import trio

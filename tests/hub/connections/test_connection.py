@@ -1,7 +1,5 @@
 """What one connection is, and to which devices it belongs."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """The leader's ledger of connections, and the feed that keeps a standby's copy equal to it."""
 
-from __future__ import annotations
-
 import math
 import random
 import socket

@@ -1,7 +1,5 @@
 """What the replication of connections assumes about the kernel, without any daemon."""
 
-from __future__ import annotations
-
 import select
 import socket
 from collections.abc import Iterator

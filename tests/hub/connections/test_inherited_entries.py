@@ -5,8 +5,6 @@ that the kernel reports of the two is then compared. docs/design/open-connection
 each difference that is allowed here.
 """
 
-from __future__ import annotations
-
 import fcntl
 import socket
 import struct

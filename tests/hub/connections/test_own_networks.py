@@ -1,7 +1,5 @@
 """A leader reads its own networks again after a change, against a real kernel."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 

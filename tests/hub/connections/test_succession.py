@@ -1,7 +1,5 @@
 """Which entries a new leader puts into its kernel, and which it deletes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock, call

@@ -1,7 +1,5 @@
 """What a firewall's rules do to a query. tests/end_to_end/test_dns_firewalls.py asks the kernel."""
 
-from __future__ import annotations
-
 import json
 from ipaddress import ip_interface
 from pathlib import Path

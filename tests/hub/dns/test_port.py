@@ -1,7 +1,5 @@
 """When another name server is in the way. tests/end_to_end has trials on a real kernel."""
 
-from __future__ import annotations
-
 import socket
 from ipaddress import ip_interface
 

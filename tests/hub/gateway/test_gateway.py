@@ -1,7 +1,5 @@
 """What a gateway asks of firewalls, and how it judges them, against fakes of their programs."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from itertools import count

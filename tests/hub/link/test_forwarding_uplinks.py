@@ -1,7 +1,5 @@
 """A gateway needs forwarding on the link by which the replies come, too."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.config.tunnel.wg_quick import parse_tunnel_file

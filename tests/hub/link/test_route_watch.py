@@ -1,7 +1,5 @@
 """The watch that spares an idle hub from listing its routes, against a real kernel."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

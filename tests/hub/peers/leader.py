@@ -1,7 +1,5 @@
 """A leader that performs the actions on peers, on a bare state machine."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nefia.api.hub import tunnels as api

@@ -1,7 +1,5 @@
 """The count of free addresses, against the addresses that the cluster really gives out."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

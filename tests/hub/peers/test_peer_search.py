@@ -1,7 +1,5 @@
 """The indexed search of peers, against a plain one that looks at each."""
 
-from __future__ import annotations
-
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace

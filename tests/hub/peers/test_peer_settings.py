@@ -1,7 +1,5 @@
 """What the leader makes of requests about settings, names, rotation and old addresses."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.api.hub import tunnels as api

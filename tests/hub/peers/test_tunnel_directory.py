@@ -1,7 +1,5 @@
 """How the leader resolves a request about a tunnel's peers against the tunnel's file."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Status names the people who get a tunnel's default although the portal maps claims to groups."""
 
-from __future__ import annotations
-
 import pytest
 from attrs import evolve
 

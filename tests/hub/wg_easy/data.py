@@ -1,7 +1,5 @@
 """Writes wg-easy's data, and its clients' files, by the schemas of versions 14 and 15.4."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from contextlib import closing

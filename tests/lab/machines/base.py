@@ -1,7 +1,5 @@
 """What all kinds of machine have: power, cables, files and a shell."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from abc import abstractmethod

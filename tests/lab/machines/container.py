@@ -1,7 +1,5 @@
 """What the machines with Docker and with Podman share: the node is compose.yaml's container."""
 
-from __future__ import annotations
-
 import subprocess
 from abc import abstractmethod
 from collections.abc import Iterable, Iterator

@@ -7,8 +7,6 @@ A machine has no systemd. Booting makes a new network namespace, applies /etc/sy
 starts dockerd, which is the order of a real boot.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import re

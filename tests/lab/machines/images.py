@@ -4,8 +4,6 @@ The package is built and installed once, and kept in the cache until its recipe 
 change. A layer above it replaces the program and the units with those of the working tree.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import os

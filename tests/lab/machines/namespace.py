@@ -1,7 +1,5 @@
 """The cheapest machine: a daemon in a network namespace, which shares the test's files."""
 
-from __future__ import annotations
-
 import signal
 from contextlib import ExitStack
 from functools import partial

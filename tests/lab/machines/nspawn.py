@@ -9,8 +9,6 @@ machine sees only a cgroup made for it, and has no capability that changes the k
 No command runs until it is certain to enter the machine.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import tempfile

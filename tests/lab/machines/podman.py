@@ -4,8 +4,6 @@ The image is built into a store in the cache, so a second build repeats only wha
 host reads that store, and keeps its own containers and volumes apart from the machine's.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """Nodes in simulated time that take part in pushes, each with a real configuration directory."""
 
-from __future__ import annotations
-
 import os
 from functools import partial
 from pathlib import Path

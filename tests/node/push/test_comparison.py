@@ -1,7 +1,5 @@
 """The check of a push compares the files that it does not copy."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.config.push import uncopied

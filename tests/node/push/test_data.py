@@ -1,7 +1,5 @@
 """A push of a service that would have to wait for `nefia data accept` is refused."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.base.errors import Conflict

@@ -1,7 +1,5 @@
 """The kept versions, rollbacks, and the pushes that make no version or are refused."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import stat

@@ -1,7 +1,5 @@
 """Pushes between nodes, with failures at each step and members that misbehave."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import suppress
 

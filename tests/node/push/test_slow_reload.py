@@ -1,8 +1,6 @@
 """A push answers only when the services have seen their new files, since the command then judges
 them. Before that, it would take the old version's health or failure for the new one's."""
 
-from __future__ import annotations
-
 import pytest
 
 from nefia.provisioning.push.receiver import AWAIT_SECONDS

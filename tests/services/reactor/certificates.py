@@ -1,7 +1,5 @@
 """Certificates for a Reactor. Beacons verify the name or address that they connect to."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Runs a rule's command for a sample event."""
 
-from __future__ import annotations
-
 import json
 
 from nefia.base.clock import TrioNodeClock

@@ -1,7 +1,5 @@
 """Test drivers: a Reactor on a state machine that commits at once, and beacons that talk to it."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import AsyncIterator, Sequence

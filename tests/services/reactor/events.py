@@ -1,7 +1,5 @@
 """Random events, for Hypothesis."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 from nefia.config.schema.reactor import SEVERITIES

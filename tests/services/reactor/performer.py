@@ -1,7 +1,5 @@
 """An outbox whose actions end when a test says so."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """The `exec` and `alert` actions, with real processes and sockets, and their cleanup."""
 
-from __future__ import annotations
-
 import json
 import os
 import threading

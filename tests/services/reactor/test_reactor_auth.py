@@ -1,7 +1,5 @@
 """Authentication by tokens and TLS, and the effect of a reload on it."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from collections.abc import Callable, Sequence

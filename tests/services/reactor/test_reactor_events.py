@@ -1,7 +1,5 @@
 """Any message from a beacon yields an event, or an error that names the problem."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

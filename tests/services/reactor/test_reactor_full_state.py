@@ -1,7 +1,5 @@
 """The Reactor in a state that is full or flooded, and what it tells the operator."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The Reactor's listener on real sockets: acknowledgements, refusals, limits and shutdown."""
 
-from __future__ import annotations
-
 import json
 import os
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The outbox on a mock clock: actions run at least once, are retried, and survive a failover."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """WebSocket frames count against the rate limit, even empty ones."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Matching events against rules, and the tasks that result."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

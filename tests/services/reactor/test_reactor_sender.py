@@ -1,7 +1,5 @@
 """Sending one event to the leader's Reactor."""
 
-from __future__ import annotations
-
 import json
 import ssl
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The Reactor's timers on a mock clock: pings, rate limits and handshake timeouts."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager

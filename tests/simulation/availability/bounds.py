@@ -1,7 +1,5 @@
 """What the cluster promises. A time counts from the last new fault or change of membership."""
 
-from __future__ import annotations
-
 from attrs import frozen
 
 from nefia.raft.timing import Options

@@ -5,8 +5,6 @@ trip is 410 to 490 ms gets each lease of 500 ms, and loses it before the next. S
 drawn close to a timeout, its half or its double.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import permutations
 from random import Random

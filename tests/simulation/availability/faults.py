@@ -1,7 +1,5 @@
 """The lasting and recurring faults."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from attrs import frozen

@@ -1,7 +1,5 @@
 """Watches a cluster while its faults last, and compares the results with the promises."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 

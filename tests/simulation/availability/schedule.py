@@ -1,7 +1,5 @@
 """The course of one seed: its cluster, and the faults and changes of membership that it meets."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import partial

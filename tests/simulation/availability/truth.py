@@ -5,8 +5,6 @@ fill, or one whose round trip is above the documented limit. A promise never rel
 is *able* if it can do without them, and nobody would do better only if that also holds with them.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection
 from itertools import permutations

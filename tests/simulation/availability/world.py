@@ -1,7 +1,5 @@
 """A simulated cluster that suffers lasting and recurring faults."""
 
-from __future__ import annotations
-
 import math
 from itertools import count, cycle
 

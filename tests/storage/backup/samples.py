@@ -1,7 +1,5 @@
 """Backups and their parts, made in memory."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from attrs import evolve

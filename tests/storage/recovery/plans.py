@@ -1,7 +1,5 @@
 """Sample configurations and plans for a recovery."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

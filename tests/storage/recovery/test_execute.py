@@ -1,7 +1,5 @@
 """Recovery on real data directories: exports, probes of members, and a crash at every step."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

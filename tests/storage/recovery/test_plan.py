@@ -1,7 +1,5 @@
 """Planning a recovery: the winner, its write, refusals, summaries and tickets."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

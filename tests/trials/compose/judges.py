@@ -5,8 +5,6 @@ published port. And no machine may begin a start while another still has a proce
 engine's own slowness would hide a late fence from the other two.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Debian 13 machines with Docker under systemd, and images that need no registry."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import time

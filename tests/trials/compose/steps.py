@@ -1,7 +1,5 @@
 """What the trials of Compose projects share: deploying one, and waiting for it."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

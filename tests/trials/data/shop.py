@@ -1,7 +1,5 @@
 """Django with SQLite and uploads, as docs/guides/data.md deploys it, and a customer who counts."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import threading

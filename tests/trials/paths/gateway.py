@@ -11,8 +11,6 @@ and asks for a name. The hub is a gateway with NAT, and the office has no route 
 With `nat=False` the nodes only forward, and the office has a route through the first leader.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal

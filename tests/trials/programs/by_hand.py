@@ -3,8 +3,6 @@
 python -m tests.trials.programs.by_hand DIRECTORY
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Debian with real programs, which are installed by their package names."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A cluster of three machines that have the programs, and a fourth host for their clients."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path

@@ -3,8 +3,6 @@
 Each answers `/slow` after some seconds, and logs the path of a request that it cannot serve.
 """
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """What every program goes through: a start, a crash, a switchover and a power loss."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -4,8 +4,6 @@ The test supplies only what lies outside the manual: a clone of nefia, the packa
 reader's editor.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -4,8 +4,6 @@ Each has the module `shop` with one job, which runs until the test lets it end. 
 beginning and its end in Redis.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal

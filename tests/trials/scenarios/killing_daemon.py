@@ -3,8 +3,6 @@
 The steps are milliseconds apart, so a signal from outside would not hit a chosen one.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from pathlib import Path

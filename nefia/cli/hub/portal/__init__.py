@@ -1,7 +1,5 @@
 """`nefia portal`: sets up the portal, and manages who is signed in to it."""
 
-from __future__ import annotations
-
 import click
 
 from nefia.cli.framework import Group

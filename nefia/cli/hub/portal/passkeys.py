@@ -1,7 +1,5 @@
 """The commands that list and revoke administrators' passkeys."""
 
-from __future__ import annotations
-
 import click
 
 from nefia.api.hub import passkeys as api

@@ -1,7 +1,5 @@
 """The commands that show and confirm what the provider's answers are about to take away."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import click

@@ -1,7 +1,5 @@
 """`nefia portal renew`: has the portal order its certificate now."""
 
-from __future__ import annotations
-
 import click
 
 from nefia.api.hub.acme import RenewPortalCertificate

@@ -1,7 +1,5 @@
 """The commands that make, list and end sign-ins to the portal."""
 
-from __future__ import annotations
-
 import os
 
 import click

@@ -4,8 +4,6 @@
 answers, and `report` has the result.
 """
 
-from __future__ import annotations
-
 import re
 
 import click
@@ -16,6 +14,7 @@ from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.hub.probe.report import FAILED, NOT_TESTED, OK, Report, Target
 from nefia.cli.options import timeout_option
 from nefia.cli.output import line, note, show_data
+lazy from nefia.cli.hub.probe.steps import run_test
 
 EXIT_CODES = {OK: 0, FAILED: EXIT_FAILED, NOT_TESTED: EXIT_REFUSED}
 _NAME = re.compile(r"(?=.{1,254}\Z)(?:[A-Za-z0-9_-]{1,63}\.)*[A-Za-z0-9_-]{1,63}\.?")
@@ -38,8 +37,6 @@ def test_path(setup: Setup, device: str, host: str, service: str) -> int:
     Run it as root, best on a standby, whose packets also pass the leader's firewall. It exits with
     1 if a step fails, and with 5 if it could not dial.
     """
-    from nefia.cli.hub.probe.steps import run_test
-
     if not host and (":" in device or ip_of(device)):
         host = device
         device = ""
@@ -73,8 +70,6 @@ def _target(text: str) -> Target:
 
 def try_test(setup: Setup, service: str, device: str = "") -> Report:
     """Run a test at the end of another command, which it must not fail."""
-    from nefia.cli.hub.probe.steps import run_test
-
     try:
         return run_test(setup, service, device, None)
     except NefiaError as error:

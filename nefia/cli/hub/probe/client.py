@@ -5,8 +5,6 @@ inside, and a thread passes its datagrams to one socket outside that is connecte
 packet can leave in another way, and the kernel's WireGuard and wireguard-go work alike.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import shutil

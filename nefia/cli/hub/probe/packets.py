@@ -3,8 +3,6 @@
 Each raises TimeoutError for silence, and another OSError if somebody has rejected its packet.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -1,7 +1,5 @@
 """The result of `nefia tunnel test`. Scripts read its fields and the names of its steps."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple, Self
 

@@ -1,7 +1,5 @@
 """The steps of `nefia tunnel test`. Each measures first, and asks the rules only to explain."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from contextlib import suppress

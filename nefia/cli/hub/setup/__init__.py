@@ -1,7 +1,5 @@
 """`nefia setup`: takes the first machine from an installed package to a running hub."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +10,8 @@ from nefia.base.text import parse_node_id
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.hub.tunnel.options import list_option, parse_routes
 from nefia.cli.hub.wg_easy_options import env_option, variables_option
+lazy from nefia.cli.hub.setup.questions import Answers
+lazy from nefia.cli.hub.setup.steps import set_up
 
 _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 
@@ -95,7 +95,4 @@ def setup(shared: Setup, /, **options: Any) -> None:
     Run it again to continue after an error, or to get new commands and a new link. It replaces no
     key and no setting.
     """
-    from nefia.cli.hub.setup.questions import Answers
-    from nefia.cli.hub.setup.steps import set_up
-
     set_up(shared, Answers(**options))

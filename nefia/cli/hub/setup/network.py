@@ -1,7 +1,5 @@
 """What `nefia setup` finds out about this machine's networks."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket
@@ -17,6 +15,8 @@ from nefia.base.errors import ServiceFailed
 from nefia.cli.hub.new_tunnel import DEFAULT_ADDRESSES
 from nefia.cli.node_client import poll_until
 from nefia.config.tunnel.wg_quick import Interface
+lazy from nefia.hub.link.device import link_exists
+lazy from nefia.hub.ports import is_taken
 
 IP_SECONDS = 5.0
 ANSWER_SECONDS = 1.2
@@ -109,8 +109,6 @@ def hub_address_outside(routes: Iterable[str]) -> Interface | None:
 
 def is_free_name(name: str, directory: Path) -> bool:
     """A tunnel of the machine's own has a link, or a file in `directory` while it is down."""
-    from nefia.hub.link.device import link_exists
-
     return not (os.path.lexists(directory / f"{name}.conf") or link_exists(name))
 
 
@@ -120,8 +118,6 @@ def free_tunnel_name(directory: Path) -> str:
 
 
 def is_free_port(port: int) -> bool:
-    from nefia.hub.ports import is_taken
-
     return not is_taken(socket.SOCK_DGRAM, port)
 
 

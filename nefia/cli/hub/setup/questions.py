@@ -1,7 +1,5 @@
 """The options of `nefia setup`, and the questions for those that were left out."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable
@@ -20,6 +18,8 @@ from nefia.cli.hub.tunnel.options import parse_routes
 from nefia.cli.hub.tunnel_init import FIRST_NAME, FIRST_PORT
 from nefia.cli.output import note
 from nefia.config.tunnel.client_routes import is_within
+lazy from nefia.hub import wg_easy
+lazy from nefia.hub.dns import dnsmasq, port
 
 RAFT_PORT = 9700
 _TUNNEL_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}")
@@ -90,8 +90,6 @@ class Answers:
         elif not self.source:  # An import has NAT if wg-easy had.
             words.append("--nat")
         if self.source:
-            from nefia.hub import wg_easy
-
             words += [f"--from={self.source}", *self._passed("port")]
             if endpoint := wg_easy.read(self.source, self.env, self.variables).endpoint:
                 host, dialled = parse_address(endpoint)
@@ -237,8 +235,6 @@ def _parse_upstreams(text: str) -> str:
 
 def _parse_first_upstreams(text: str) -> str:
     """Nothing is written yet, so this is the time to find out that dnsmasq could not run."""
-    from nefia.hub.dns import dnsmasq, port
-
     upstreams = _parse_upstreams(text)
     address = DEFAULT_ADDRESSES[0].partition("/")[0]
     if upstreams and (why := dnsmasq.why_not_installed() or port.why_taken(address)):

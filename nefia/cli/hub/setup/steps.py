@@ -1,7 +1,5 @@
 """The steps of `nefia setup`. Each is one of nefia's own commands, and runs unless it is done."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """The end of `nefia setup`: what does not work yet, and what is left to do."""
 
-from __future__ import annotations
-
 import shlex
 
 from nefia.admin.why import degradations

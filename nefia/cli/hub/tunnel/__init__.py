@@ -1,7 +1,5 @@
 """`nefia tunnel`: manages the peers of a WireGuard hub, which are replicated to all nodes."""
 
-from __future__ import annotations
-
 import click
 
 from nefia.cli.framework import Group

@@ -1,7 +1,5 @@
 """`nefia tunnel access`: what each group of peers may reach."""
 
-from __future__ import annotations
-
 import secrets
 import sys
 from pathlib import Path
@@ -24,6 +22,8 @@ from nefia.cli.hub.tunnel.requests import require_in_effect
 from nefia.cli.options import changing, reading_state, yes_option
 from nefia.cli.output import line, note, show_data, write_data
 from nefia.config.tunnel.peer_names import as_stored
+lazy from nefia.cli.formats import to_yaml
+lazy from nefia.cli.hub.tunnel.policy_file import PolicyFile, document
 
 FILE_ID_BYTES = 6
 
@@ -215,9 +215,6 @@ def uninclude(setup: Setup, /, **asked: Any) -> None:
 @pass_setup
 def export(setup: Setup, service: str) -> None:
     """Print the whole policy as YAML, for `nefia tunnel access apply`."""
-    from nefia.cli.formats import to_yaml
-    from nefia.cli.hub.tunnel.policy_file import document
-
     rules = setup.call(api.AccessShow(service=service))
     values = document(rules.policy)
     if rules.version:
@@ -244,8 +241,6 @@ def apply(setup: Setup, /, file: Path, **options: Any) -> None:
     What the file lacks is deleted, expectations too. `nefia tunnel access export` shows its form.
     A file that would undo a later change, by a command, the portal or another file, is refused.
     """
-    from nefia.cli.hub.tunnel.policy_file import PolicyFile
-
     source = PolicyFile(file)
     request = replace(source.read(), **options)
     if not setup.call(api.AccessShow(service=request.service)).version:

@@ -1,7 +1,5 @@
 """Prints access rules, the effect of a change, and who reaches a target."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Sequence
 
@@ -10,6 +8,8 @@ from nefia.api.hub.access_answers import MORE_GUARDED, Advice, Effect, Reachers
 from nefia.api.hub.access_policy import Policy, WrittenRule
 from nefia.api.hub.people import LOST
 from nefia.cli.output import line, note, show_table
+lazy from nefia.cli.formats import to_yaml
+lazy from nefia.cli.hub.tunnel.policy_file import document
 
 
 def show_rules(rules: api.AccessRules) -> None:
@@ -86,9 +86,6 @@ def note_warnings(effect: Effect, *, is_preview: bool, is_from_file: bool) -> No
 
 def lines_for_file(rules: Sequence[WrittenRule]) -> str:
     """Return these rules as the file of `apply` has them."""
-    from nefia.cli.formats import to_yaml
-    from nefia.cli.hub.tunnel.policy_file import document
-
     items = document(Policy(default=api.NONE, rules=tuple(rules)))["rules"]
     return to_yaml({"rules": items}, sys.stderr.encoding)
 

@@ -1,7 +1,5 @@
 """`nefia tunnel add` and `rotate`: the commands that give a peer a key."""
 
-from __future__ import annotations
-
 import os
 import re
 from contextlib import nullcontext
@@ -40,6 +38,8 @@ from nefia.cli.paging import all_peers
 from nefia.cli.turns import turn_in
 from nefia.config.tunnel.client_file import ClientFile, require_reachable
 from nefia.config.tunnel.client_routes import simplified
+lazy from nefia.state.tunnels.validation import is_key
+lazy from nefia.tls.tunnel_keys import public_key_of
 
 
 @click.command(cls=NefiaCommand)
@@ -145,9 +145,6 @@ def _peer_of_file(
     has_own_key: bool,
 ) -> Answer[api.PeerResult]:
     """Return the peer for which an earlier run has written `path`. Raises Conflict."""
-    from nefia.state.tunnels.validation import is_key
-    from nefia.tls.tunnel_keys import public_key_of
-
     try:
         has = _values_in(decode_text(read_file(path, MAX_LINE_BYTES), "replace"))
     except (OSError, UnusableFile) as error:

@@ -1,7 +1,5 @@
 """The checks with which a command ends after its change. None of them fails the command."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from nefia.api.hub.probes import NameServerCheck

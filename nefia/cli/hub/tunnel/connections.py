@@ -1,7 +1,5 @@
 """`nefia tunnel connections`: shows how current each standby's copy of the open connections is."""
 
-from __future__ import annotations
-
 import click
 
 from nefia.api.cluster import ServiceList

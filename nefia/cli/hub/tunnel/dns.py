@@ -1,7 +1,5 @@
 """`nefia tunnel dns`: the name server that the hub runs for its devices."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 

@@ -1,10 +1,8 @@
 """`nefia tunnel gateway`: turns the gateway of an existing hub on or off, and sets its NAT."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from ipaddress import ip_address
-from typing import TYPE_CHECKING
+lazy from pathlib import Path
 
 import click
 
@@ -23,12 +21,14 @@ from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.hub import gateway_settings
 from nefia.cli.hub.tunnel.options import list_option
 from nefia.cli.output import note, show
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from nefia.config import Config
-    from nefia.config.schema.services import WireguardConfig
+lazy from nefia.config import Config
+lazy from nefia.config.parsing.reader import yaml_text
+lazy from nefia.config.parsing.writer import with_service_keys
+lazy from nefia.config.schema.services import WireguardConfig
+lazy from nefia.config.tunnel.nat_source import missing_nat_source
+lazy from nefia.config.tunnel.wg_quick import read_tunnel_file
+lazy from nefia.migrations.former_hooks import without_former_hooks
+lazy from nefia.tls.keystore import replace_file
 
 
 @click.command(cls=NefiaCommand)
@@ -65,10 +65,6 @@ def gateway(
     A new gateway sends from the tunnel's virtual IP, so that open connections survive a failover.
     A hub that is a gateway already keeps its source address, unless an option changes it.
     """
-    from nefia.config.tunnel.nat_source import missing_nat_source
-    from nefia.config.tunnel.wg_quick import read_tunnel_file
-    from nefia.tls.keystore import replace_file
-
     if off and (nat is not None or nat_source is not None):
         raise click.UsageError("--off takes no option about NAT.")
     if nat is False and nat_source is not None:
@@ -110,8 +106,6 @@ def gateway(
 
 
 def find_tunnel(config: Config, name: str) -> WireguardConfig:
-    from nefia.config.schema.services import WireguardConfig
-
     tunnels = {each.name: each for each in config.services if isinstance(each, WireguardConfig)}
     if not tunnels:
         raise NotFound(f"{config.path} has no tunnel", hint="run nefia tunnel init --nat")
@@ -155,8 +149,6 @@ def _keys(
 
 def _has_nat_already(tunnel: WireguardConfig) -> bool:
     """Tell whether the hub has NAT, so that an office's firewall may rely on its source address."""
-    from nefia.config.tunnel.wg_quick import read_tunnel_file
-
     hooks = "\n".join(read_tunnel_file(tunnel.config).hooks).lower()
     return (tunnel.gateway and tunnel.nat) or "masquerade" in hooks or "snat" in hooks
 
@@ -165,10 +157,6 @@ def _edits(
     config: Config, tunnel: WireguardConfig, keys: dict[str, object]
 ) -> dict[Path, tuple[bytes, bytes]]:
     """Return the old and the new content of each file that changes."""
-    from nefia.config.parsing.reader import yaml_text
-    from nefia.config.parsing.writer import with_service_keys
-    from nefia.migrations.former_hooks import without_former_hooks
-
     assert config.path is not None
     edits = {}
     if keys:

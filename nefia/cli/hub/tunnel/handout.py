@@ -1,7 +1,5 @@
 """Makes a client's keys, and hands out its configuration: in a file, on stdout or as a QR code."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Iterator
@@ -17,6 +15,7 @@ from nefia.api.hub import tunnels as api
 from nefia.base.errors import DiskFailed, InvalidArgument, OutcomeUnknown
 from nefia.cli.output import is_data, line, note, show, show_qr_code, write_data
 from nefia.config.tunnel.client_file import ClientFile, own_addresses
+lazy from nefia.tls import tunnel_keys
 
 
 @frozen
@@ -36,8 +35,6 @@ class Handout:
         cls, public_key: str | None, path: Path | None, *, preshared_key: bool, qr: bool
     ) -> Handout:
         """Generate the keys that the options ask for."""
-        from nefia.tls import tunnel_keys
-
         if qr and public_key is not None:
             raise click.UsageError("--qr needs the private key, so it excludes --public-key.")
         private_key = tunnel_keys.new_private_key() if public_key is None else ""

@@ -1,12 +1,10 @@
 """`nefia tunnel import`: copies the peers of a hub's file or of wg-easy into the cluster."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 from msgspec import to_builtins
@@ -37,11 +35,13 @@ from nefia.cli.output import (
     show,
 )
 from nefia.cli.paging import all_peers
-
-if TYPE_CHECKING:
-    from nefia.config.tunnel.wg_quick import WireguardPeer
-    from nefia.hub.wg_easy.plan import Plan
-    from nefia.hub.wg_easy.server import Server
+lazy from nefia.cli.hub.tunnel import moving
+lazy from nefia.config.tunnel.peer_names import numbered
+lazy from nefia.config.tunnel.wg_quick import WireguardPeer, read_tunnel_file
+lazy from nefia.hub import wg_easy
+lazy from nefia.hub.wg_easy.plan import Plan, plan_import
+lazy from nefia.hub.wg_easy.server import Server
+lazy from nefia.state.tunnels.validation import MAX_ALLOWED_IPS, is_endpoint
 
 
 @click.command("import", cls=NefiaCommand)
@@ -65,8 +65,6 @@ def import_peers(
     If FILE is the tunnel's own, the peers move: they are taken out of it, and it is pushed unless
     something else would be pushed with it.
     """
-    from nefia.hub import wg_easy
-
     if wg_easy.is_data(file) or any(environment.values()):
         server = wg_easy.read(file, **environment)
         status = _from_wg_easy(setup, server, service, dry_run=dry_run, yes=yes)
@@ -85,8 +83,6 @@ def import_peers(
 
 
 def _from_wg_easy(setup: Setup, server: Server, service: str, *, dry_run: bool, yes: bool) -> int:
-    from nefia.hub.wg_easy.plan import plan_import
-
     page = all_peers(setup, service, removed=True).result
     rules = setup.call(access.AccessShow(service=service))
     plan = plan_import(server, page, rules, time.time())
@@ -142,9 +138,6 @@ def _prepare(setup: Setup, plan: Plan, present: access.AccessRules) -> None:
 
 
 def _from_wg_quick(setup: Setup, file: Path, service: str, *, dry_run: bool) -> int:
-    from nefia.cli.hub.tunnel import moving
-    from nefia.config.tunnel.wg_quick import read_tunnel_file
-
     try:
         hub = read_tunnel_file(file)
     except (OSError, ValueError) as error:
@@ -187,8 +180,6 @@ def _sum_up(done: int, known: int, refused: dict[str, str], *, dry_run: bool, **
 
 def _as_parameters(peers: Sequence[WireguardPeer]) -> dict[str, api.ImportedPeer]:
     """Return the parameters of `tunnel_add` by public key. Duplicate names get a number."""
-    from nefia.config.tunnel.peer_names import numbered
-
     found = {}
     for peer, name in zip(peers, numbered([each.name for each in peers]), strict=True):
         found[peer.public_key] = api.ImportedPeer(
@@ -204,8 +195,6 @@ def _as_parameters(peers: Sequence[WireguardPeer]) -> dict[str, api.ImportedPeer
 
 def _why_not_imported(peer: WireguardPeer) -> str:
     """Return the reason to refuse a peer without asking the leader, or ""."""
-    from nefia.state.tunnels.validation import MAX_ALLOWED_IPS, is_endpoint
-
     if peer.error:
         return f"it has {peer.error}"
     if not peer.allowed_ips:

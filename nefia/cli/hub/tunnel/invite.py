@@ -1,7 +1,5 @@
 """The commands that make, list and revoke invitations."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

@@ -1,7 +1,5 @@
 """`nefia tunnel log`: who was connected, when, and from where."""
 
-from __future__ import annotations
-
 from datetime import UTC, date, datetime, time
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The last step of `nefia tunnel import` for the tunnel's own file, which loses the peers."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """The options that several `nefia tunnel` commands share."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from ipaddress import ip_network

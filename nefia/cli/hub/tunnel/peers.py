@@ -1,7 +1,5 @@
 """The commands that list, remove, disable and enable peers."""
 
-from __future__ import annotations
-
 from typing import Any, get_args
 
 import click

@@ -1,7 +1,5 @@
 """Reads and writes an access policy as YAML. Each mistake in a file is reported with its line."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator, Sequence
 from itertools import product

@@ -1,7 +1,5 @@
 """`nefia tunnel reissue`: makes links with which devices get a new key and a new file."""
 
-from __future__ import annotations
-
 import click
 
 from nefia.api.hub import grants as api

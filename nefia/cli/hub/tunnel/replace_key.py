@@ -4,14 +4,11 @@ There are three steps: the key is written into this node's file, pushed, and the
 re-encrypted. The file keeps the former key, so the hub can read every secret after each of them.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 from msgspec import to_builtins
@@ -26,9 +23,11 @@ from nefia.cli.hub.tunnel.options import service_option
 from nefia.cli.hub.tunnel.requests import send
 from nefia.cli.options import yes_option
 from nefia.cli.output import line, note, show
-
-if TYPE_CHECKING:
-    from nefia.config import Config
+lazy from nefia.cli.config import config_to_push, push_of, unchanged_push
+lazy from nefia.config import Config
+lazy from nefia.config.service_files import files_in_keys, files_of, is_inside
+lazy from nefia.config.tunnel.hub_key import HubKeys
+lazy from nefia.tls.tunnel_keys import new_private_key, public_key_of
 
 
 @click.command(cls=NefiaCommand)
@@ -43,8 +42,6 @@ def replace_key(setup: Setup, service: str, yes: bool, dry_run: bool, resume: bo
     Every client is cut off until it has a new file. The key reaches all members by a push, so this
     needs root, mTLS and the operator key. No rollback brings the old key back.
     """
-    from nefia.cli.config import config_to_push, push_of
-
     config = config_to_push(setup)
     in_use = send(setup, TunnelPrepareKey(service, dry_run=True))
     service = in_use.result.service
@@ -103,8 +100,6 @@ def _consequences(key: KeyInUse) -> Iterator[str]:
 
 
 def _pushed_file(config: Config, service: str) -> Path:
-    from nefia.config.service_files import files_in_keys, files_of, is_inside
-
     paths = files_in_keys(each for each in config.services if each.name == service)
     if not paths:
         raise InvalidConfiguration(
@@ -119,9 +114,6 @@ def _pushed_file(config: Config, service: str) -> Path:
 
 
 def _public_key_in(content: bytes) -> str:
-    from nefia.config.tunnel.hub_key import HubKeys
-    from nefia.tls.tunnel_keys import public_key_of
-
     private_key = HubKeys.of(content).present
     return public_key_of(private_key) if private_key else ""
 
@@ -137,16 +129,11 @@ def _require_key_in_force(path: Path, content: bytes, in_use: KeyInUse) -> None:
 
 
 def _require_former_key(path: Path, content: bytes) -> None:
-    from nefia.config.tunnel.hub_key import HubKeys
-
     if not HubKeys.of(content).former:
         raise Conflict(f"the key in {path} has not been replaced", hint="leave out --resume")
 
 
 def _with_new_key(content: bytes) -> bytes:
-    from nefia.config.tunnel.hub_key import HubKeys
-    from nefia.tls.tunnel_keys import new_private_key
-
     return HubKeys.of(content).replaced_by(new_private_key()).written_into(content)
 
 
@@ -165,8 +152,6 @@ def _write(path: Path, content: bytes) -> None:
 
 
 def _push_and_reseal(setup: Setup, config: Config, service: str, path: Path) -> None:
-    from nefia.cli.config import push_of, unchanged_push
-
     public_key = _public_key_in(_read(path))
     push = push_of(setup, config)
     checked = push.check()

@@ -1,7 +1,5 @@
 """Asks the daemon about a hub, and sends it changes that must not be made twice."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from msgspec import UNSET

@@ -1,7 +1,5 @@
 """`nefia tunnel show`, `set` and `defaults`: the settings of a peer and of a tunnel."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

@@ -4,8 +4,6 @@ nefia adds a virtual IP with a short lifetime, which it keeps renewing. That lif
 *leased* address from the machine's *own* addresses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property
 

@@ -5,8 +5,6 @@ itself: IPv4 by gratuitous ARP (RFC 5227, sections 2.3 and 3), IPv6 by unsolicit
 advertisements (RFC 4861, section 7.2.6). All addresses here are packed.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Callable, Iterator, Sequence

@@ -29,8 +29,6 @@ second table: a neighbour advertisement has the virtual IP as its source. A link
 matched together with its interface, since other links may use it too.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Iterator, Sequence

@@ -5,8 +5,6 @@ in /run, which is memory and is lost together with what they describe. A guard l
 that the kernel tells which records are abandoned, also among several nodes on one machine.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 from collections.abc import Iterator

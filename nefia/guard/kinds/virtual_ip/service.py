@@ -9,8 +9,6 @@ Three mechanisms end them, each in case the one before fails:
 While the lease holds, the guard renews their lifetime, and puts back what others have removed.
 """
 
-from __future__ import annotations
-
 import errno
 import math
 from binascii import crc32

@@ -6,8 +6,6 @@ input hook, as the kernel would. If the outcome depends on a rule that it cannot
 `path` does the walk. `nftables` and `iptables` tell what each of their rules does to the query.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial

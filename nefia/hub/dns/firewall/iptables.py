@@ -1,7 +1,5 @@
 """Reads one table as iptables-save prints it. ufw, Docker and fail2ban write such rules."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Reads one table as `nft --json` lists it (libnftables-json(5)). firewalld writes such rules."""
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from collections.abc import Iterator, Mapping

@@ -4,8 +4,6 @@ A condition such as `meta mark 7` may or may not hold. The walk then goes both w
 is certain only if all ways end alike.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from enum import Enum, IntEnum, auto
 from functools import cache
