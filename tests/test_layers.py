@@ -250,6 +250,13 @@ def names_outside_annotations(node: ast.AST) -> Iterator[str]:
             yield from names_outside_annotations(child)
 
 
+def lazy_names_in_code(tree: ast.Module) -> set[str]:
+    """Return the lazy names that code uses, unless a function imports them by a plain statement."""
+    imports = (node for node in ast.walk(tree) if isinstance(node, ast.Import | ast.ImportFrom))
+    plain = {name.name for node in imports if not node.is_lazy for name in node.names}
+    return (lazy_names(tree) - plain) & {*names_outside_annotations(tree)}
+
+
 def lazy_names_of_fields(tree: ast.Module) -> set[str]:
     """Return the lazy names that a class may load when it reads its annotations, as attrs does."""
     if "__future__.annotations" in imported(tree):
@@ -354,7 +361,7 @@ def test_the_command_line_imports_no_slow_package() -> None:
 def test_the_daemon_and_the_guard_use_lazy_imports_only_in_annotations() -> None:
     """A first use would block their loop, and would read whichever version is on disk by then."""
     found = {
-        module: lazy_names(tree_of(path)) & {*names_outside_annotations(tree_of(path))}
+        module: lazy_names_in_code(tree_of(path))
         for module, path in MODULES.items()
         if package_of(module) not in WITH_LAZY_CODE
     }
@@ -441,7 +448,7 @@ class TestTheseTestsNotice:
 
     def test_a_lazy_import_that_is_called(self) -> None:
         tree = ast.parse("lazy from a import B, c\ndef f(x: B) -> B: return c(x)")
-        assert lazy_names(tree) & {*names_outside_annotations(tree)} == {"c"}
+        assert lazy_names_in_code(tree) == {"c"}
 
     def test_a_lazy_import_in_a_field(self) -> None:
         tree = ast.parse("lazy from a import B, C\nclass D:\n b: B\n def f(self, c: C): ...")

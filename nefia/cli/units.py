@@ -10,9 +10,9 @@ from nefia.api.cluster import GetStatus
 from nefia.api.status import Status
 from nefia.base.container import START, SUPERVISOR_SOCKET, is_container
 from nefia.base.errors import InvalidArgument, NefiaError, Permission, ServiceFailed
+from nefia.base.places import SYSTEM_CONFIG, find_config
 from nefia.cli.framework import Setup
 from nefia.cli.node_client import poll_until
-lazy from nefia.base.places import SYSTEM_CONFIG, find_config
 
 UNIT = "nefia.service"
 START_SECONDS = 120.0

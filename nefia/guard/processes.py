@@ -37,7 +37,7 @@ from nefia.guard.stop_relay import StopRelay
 from nefia.linux import cgroups
 from nefia.linux.cgroups import ServiceGroups
 from nefia.linux.syscalls import GroupDeathSignal, boottime, die_with
-lazy from nefia.guard.effects import Spawn
+lazy from nefia.guard.effects import Spawn  # The daemon imports this module, and needs no effects.
 
 OWN_VARIABLES = SET_BY_NEFIA | {STOP_TIMEOUT, STATE_DIR, SOCKET, OWN_SOCKET, OWN_WORKER_SOCKET}
 """The variables that nefia gives to services. They hold no secrets."""

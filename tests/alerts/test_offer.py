@@ -14,7 +14,7 @@ SETUP = SimpleNamespace(load=lambda: None)
 @pytest.fixture
 def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     path = tmp_path / "alerts.json"
-    monkeypatch.setattr("nefia.config.service_files.channels_file", lambda _: path)
+    monkeypatch.setattr("nefia.cli.alerts.channels_file", lambda _: path)
     return path
 
 

@@ -169,7 +169,7 @@ def test_a_link_that_leaves_the_declared_directories_is_refused(machine, place, 
 
 @pytest.mark.parametrize("target", ["rows-2", "../uploads", "/usr/bin/python3", "/run/db.sock"])
 def test_other_links_leave_no_data_behind(machine, monkeypatch, target):
-    monkeypatch.setattr("nefia.config.schema.service_base.SCRATCH", ("/run",))
+    monkeypatch.setattr("nefia.cli.data.SCRATCH", ("/run",))
     Path(machine.rows.path, "link").symlink_to(target)
     assert machine.accept().exit_code == 0
 

@@ -68,7 +68,7 @@ def one_round(monkeypatch: pytest.MonkeyPatch) -> None:
         await trio.lowlevel.checkpoint()
 
     monkeypatch.setattr("nefia.services.reactor.sender.sleep", pause)
-    monkeypatch.setattr("nefia.base.clock.BootClock", lambda: clock)
+    monkeypatch.setattr("nefia.cli.event.BootClock", lambda: clock)
 
 
 def written(directory: Path, config: ReactorConfig, *, enabled: bool) -> str:

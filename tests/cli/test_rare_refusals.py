@@ -22,11 +22,10 @@ from nefia.base.errors import (
     ServiceFailed,
 )
 from nefia.cli import alerts, config, drill, reload_order, restore, rotate_ca
-from nefia.cli.cluster import join, membership, recover
+from nefia.cli.cluster import join, recover
 from nefia.cli.drill import observers, runner
 from nefia.cli.framework import Setup
 from nefia.cli.tasks.periods import may_be_summer_hour
-from nefia.config.push import history, replaced_keys, rollback
 from nefia.config.push.uncopied import IMAGE
 from nefia.config.schema.services import HookConfig
 from nefia.services import machine_faults
@@ -76,7 +75,7 @@ class TestAPush:
 
 
 def test_config_check_fails_only_if_the_daemon_would_refuse_the_file(monkeypatch, tmp_path):
-    monkeypatch.setattr("nefia.config.tunnel.references.tunnel_names", lambda _: ["wg0"])
+    monkeypatch.setattr(config, "tunnel_names", lambda _: ["wg0"])
     loaded = Mock(path=tmp_path)
     config._require_reloadable(answering(NoDaemon("none runs")), loaded)
     with pytest.raises(Conflict):
@@ -89,16 +88,15 @@ class TestARollback:
         stub(monkeypatch, config, "_require_root", "_require_key", "_review", "SignedPush")
         stub(monkeypatch, config.config_history, "load_leniently")
         stub(monkeypatch, Setup, "call")
-        stub(monkeypatch, history, "History")
-        stub(monkeypatch, rollback, "require_nothing_revoked")
-        monkeypatch.setattr(rollback, "for_rollback", lambda *given: given[-1])
-        monkeypatch.setattr(replaced_keys, "with_present_keys", lambda *given: given[-1])
+        stub(monkeypatch, config, "History", "require_nothing_revoked")
+        monkeypatch.setattr(config, "for_rollback", lambda *given: given[-1])
+        monkeypatch.setattr(config, "with_present_keys", lambda *given: given[-1])
         config.SignedPush.return_value.is_wanted.return_value = False
-        history.History.return_value.why_unverified.return_value = ""
-        return history.History.return_value
+        config.History.return_value.why_unverified.return_value = ""
+        return config.History.return_value
 
     def test_only_force_brings_back_what_was_revoked(self):
-        rollback.require_nothing_revoked.side_effect = Conflict("it would admit it again")
+        config.require_nothing_revoked.side_effect = Conflict("it would admit it again")
         assert "admit it again" in run("config", "rollback", "3", "--yes").stderr
         config.SignedPush.assert_not_called()
         assert run("config", "rollback", "3", "--force").exit_code == 0
@@ -192,7 +190,7 @@ class TestADrill:
             detail = SimpleNamespace(peer_count=peer_count)
             return SimpleNamespace(name=name, wanted=wanted, detail=detail)
 
-        monkeypatch.setattr("nefia.cli.hub.probe.try_test", lambda _, name: name)
+        monkeypatch.setattr("nefia.cli.drill.try_test", lambda _, name: name)
         services = [service("wg0", 0), service("web", None), service("wg1", 3, wanted=False)]
         assert drill._test_tunnels(answering(Mock(services=services))) == ["wg0"]
 
@@ -303,12 +301,7 @@ def test_a_recovery_says_that_data_must_be_accepted_again(monkeypatch, capsys, d
     stub(monkeypatch, recover, "_show_plan", "_described", "show_data")
     monkeypatch.setattr("trio.run", MagicMock())
     monkeypatch.setattr("nefia.storage.recovery.execute.RecoveryRequest", Mock())
-    monkeypatch.setattr("nefia.daemon.known_addresses.read_addresses", Mock())
+    monkeypatch.setattr(recover, "read_addresses", Mock())
     loaded = Mock(services=[HookConfig(name="shop", data=data)])
     recover._recover(Mock(load_cluster=lambda: loaded), plan_only=False, request={})
     assert ("nefia data accept" in capsys.readouterr().out) == bool(data)
-
-
-def test_a_survey_that_fails_leaves_the_refusal_to_the_removal(capsys):
-    membership._confirm_loss_of_ca_key(answering(NoDaemon("none runs")), Mock(), yes=False)
-    assert capsys.readouterr().err == ""

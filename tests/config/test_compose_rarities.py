@@ -9,7 +9,7 @@ import pytest
 from attrs import evolve
 
 from nefia.base.errors import InvalidConfiguration
-from nefia.config.compose import builds, checks, command, engine, health, lacks, pushed
+from nefia.config.compose import builds, checks, command, engine, health, lacks
 from nefia.config.compose.command import ProjectInvalid
 from nefia.config.compose.engine import DockerFailed
 from nefia.config.compose.named_files import with_named_files
@@ -132,7 +132,7 @@ def test_a_check_compares_the_pushed_projects_with_the_present(tmp_path, monkeyp
         checked.append(([it.name for it in new], [it.name for it in present]))
 
     checked = []
-    monkeypatch.setattr(pushed, "check_projects", check_projects)
+    monkeypatch.setattr("nefia.config.files.writer.check_projects", check_projects)
     config = node(tmp_path)
     services = [{"name": "store", "kind": "compose", "file": "/srv/store/compose.yaml"}]
     text = json.dumps({"services": services})

@@ -9,7 +9,6 @@ from attrs import evolve
 from nefia.api.remarks.reactor import ReactorPublicWithoutTLS
 from nefia.config.schema.reactor import ReactorConfig
 from nefia.config.validation.public_addresses import of_reactor
-from nefia.linux import netlink
 from nefia.services import machine_faults
 from nefia.services.checks import eligibility
 from tests.config.workspace import loaded
@@ -20,7 +19,7 @@ REACTOR = ReactorConfig(name="events", listen="0.0.0.0:9500")
 
 def give_machine(monkeypatch, *addresses):
     own = [("eth0", 2, ip_interface(each)) for each in ("127.0.0.1", "10.0.0.1", *addresses)]
-    monkeypatch.setattr(netlink, "named_addresses", lambda: own)
+    monkeypatch.setattr("nefia.config.validation.public_addresses.named_addresses", lambda: own)
 
 
 @pytest.mark.parametrize(

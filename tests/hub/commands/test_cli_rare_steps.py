@@ -10,7 +10,7 @@ import pytest
 from nefia.api.hub import access
 from nefia.api.hub.tunnels import Handover
 from nefia.base.errors import Conflict, InvalidArgument, NoDaemon, NoLeader, Permission
-from nefia.cli.hub import person_assign_many, person_move, regrouping
+from nefia.cli.hub import person_assign_many, person_move, probe, regrouping
 from nefia.cli.hub.probe import steps as probe_steps
 from nefia.cli.hub.setup import steps
 from nefia.cli.hub.tunnel import access_output, importing, log, moving, replace_key
@@ -82,7 +82,7 @@ class TestImportedPeersLeaveTheHubsFile:
 
 def test_a_script_imports_from_wg_easy_only_with_yes(monkeypatch):
     stub(monkeypatch, importing, "all_peers", "_import", "_preview", "_prepare")
-    monkeypatch.setattr("nefia.hub.wg_easy.plan.plan_import", MagicMock())
+    monkeypatch.setattr(importing, "plan_import", MagicMock())
     with pytest.raises(InvalidArgument, match="needs confirmation"):
         importing._from_wg_easy(Mock(), Mock(), "wg0", dry_run=False, yes=False)
     importing._prepare.assert_not_called()
@@ -98,9 +98,7 @@ def test_an_import_sets_a_default_only_if_wg_easy_has_restrictions(monkeypatch, 
 
 def test_a_script_replaces_the_hubs_key_only_with_yes(monkeypatch):
     stub(monkeypatch, replace_key, "send", "_pushed_file", "_read", "_write", "_consequences")
-    stub(monkeypatch, replace_key, "_require_key_in_force")
-    for name in ("config_to_push", "push_of"):
-        monkeypatch.setattr(f"nefia.cli.config.{name}", Mock())
+    stub(monkeypatch, replace_key, "_require_key_in_force", "config_to_push", "push_of")
     assert "needs confirmation" in run("tunnel", "replace-key").stderr
     replace_key._write.assert_not_called()
 
@@ -166,9 +164,9 @@ def test_the_log_is_read_in_long_pages(monkeypatch):
     ("words", "device", "has_host"), [(["laptop"], "laptop", False), (["10.99.0.5"], "", True)]
 )
 def test_a_single_argument_of_a_test_is_a_device_or_a_host(monkeypatch, words, device, has_host):
-    monkeypatch.setattr(probe_steps, "run_test", Mock(side_effect=NoLeader("there is none")))
+    monkeypatch.setattr(probe, "run_test", Mock(side_effect=NoLeader("there is none")))
     run("tunnel", "test", *words)
-    *_, asked, host = probe_steps.run_test.call_args.args
+    *_, asked, host = probe.run_test.call_args.args
     assert (asked, bool(host)) == (device, has_host)
 
 
