@@ -20,6 +20,7 @@ pytestmark = pytest.mark.release
 
 OTHER_FILES = ("# compose", "# hub.yml", "default:")
 """How the blocks of YAML begin that are Compose files, a playbook or an access policy."""
+DATA_KEYS = ("data", "shared_data", "accept_local_data")
 NOT_SET_UP = re.compile(
     "No such file or directory|is not a file|is not a group|needs a daemon that runs as root"
     "|run nefia tunnel init first"
@@ -41,6 +42,14 @@ def test_each_command_and_option_exists(pages):
     assert {each: misuse(each) for each in ours if misuse(each)} == {}
 
 
+def upgraded(values):
+    """Take the upgrade's step for a unit or a project that does not say where its data is."""
+    for service in values.get("services", []):
+        if service["kind"] in ("systemd", "compose") and service.keys().isdisjoint(DATA_KEYS):
+            service["accept_local_data"] = []
+    return values
+
+
 def mistakes_in(values, directory):
     cluster = parse(CLUSTER)["cluster"] | values.get("cluster", {})
     path = directory / "nefia.yaml"
@@ -56,7 +65,7 @@ def test_each_configuration_is_valid(pages, tmp_path):
     found = [block for page in pages for block in blocks(page) if block.kind == "yaml"]
     ours = [block for block in found if not block.text.startswith(OTHER_FILES)]
     assert ours
-    refused = {str(block): mistakes_in(parse(block.text), tmp_path) for block in ours}
+    refused = {str(block): mistakes_in(upgraded(parse(block.text)), tmp_path) for block in ours}
     assert {place: said for place, said in refused.items() if said} == {}
 
 
