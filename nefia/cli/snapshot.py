@@ -319,9 +319,9 @@ def _about_fill(summary: Summary) -> str:
         f"This cluster has never had a device, so it would take the snapshot's VPN: {len(devices)} "
         f"devices, {counts.get('person', 0)} people, the access rules of "
         f"{counts.get('tunnel_access', 0)} tunnels and the DNS of {counts.get('tunnel_dns', 0)}. "
-        "Devices that were removed after the snapshot would work again. The people, settings and "
-        "rules that this cluster has already would stay, also the rules of nefia setup; nefia "
-        "snapshot inspect FILE --policy prints the snapshot's."
+        "Devices that were removed after the snapshot would work again. A tunnel that gets devices "
+        "would get the snapshot's rules, defaults and DNS instead of its own. People whom both "
+        "clusters know would keep the limits of both."
     )
 
 

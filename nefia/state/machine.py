@@ -609,7 +609,9 @@ class Machine:
                 vpn_restores.keep_last_rights(replaced, self.tunnels)
             return replaced
         kept = postponed(self.tunnels, now - self.time_ms)
-        return filled(kept, new.tunnel_records()) if end.vpn == "fill" else kept
+        if end.vpn == "keep":
+            return kept
+        return filled(kept, postponed(Tunnels(new.tunnel_records()), now - new.begin.time_ms))
 
     def _record_event(self, command: commands.RecordEvent, now: int) -> Outcome:
         return self._history.record(self.applied_index, now, command)

@@ -120,6 +120,7 @@ ONLY: dict[str, Sequence[Any]] = {
     **dict.fromkeys(("allowed_ips", "networks", "reserved", "reusable"), NETWORKS),
     **dict.fromkeys(("hash", "by"), ("0" * 64, "1" * 64, "")),
     "client": CLIENTS,
+    "vpn": (None, "keep", "fill"),
     "last_rights": (None, *(LastRights(1, "a", it, it, False, True, True) for it in IDENTITIES)),
     "dns": (DNS, None, replace(DNS, domain="a\nb")),
     "name_servers": (None, (), ("10.0.0.1",), ("a\nb",)),

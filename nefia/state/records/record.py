@@ -46,7 +46,7 @@ class Restore(Enum):
     """The saved records replace all present ones."""
     FILL = auto()
     """Like `KEEP`, unless the restore fills the VPN of a cluster that has never had a peer. The
-    saved records are then added. If both have a key, the present record wins."""
+    saved records are then added. `tunnels.restores.filled` says which of two wins."""
     KEEP = auto()
     """The present records stay, and the saved ones are ignored."""
     LOCAL = auto()

@@ -26,7 +26,7 @@ def move_person(tunnels: Tunnels, command: MovePerson, now: int) -> Outcome:
         there = Person(there.issuer, there.subject)
     if refusal := _objection(tunnels, old, there):
         return refusal
-    new = _merged(old, there)
+    new = merged(old, there)
     with tunnels.keeping_from_default(command.old, command.new):
         tunnels.put_person(new)
         tunnels.put_person(replace(old, is_suspended=True, has_moved=True))
@@ -57,7 +57,7 @@ def _objection(tunnels: Tunnels, old: Person, there: Person) -> Refusal | None:
     return None
 
 
-def _merged(old: Person, there: Person) -> Person:
+def merged(old: Person, there: Person) -> Person:
     """Keep the stricter of each restriction, and the new provider's verdict if there is one."""
     has_new_verdict = there.is_refused or there.claimed_group is not None
     vouched = there if has_new_verdict else old

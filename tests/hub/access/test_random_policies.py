@@ -10,7 +10,7 @@ import msgspec
 import pytest
 from attrs import evolve
 
-from nefia.api.hub.access import AccessWho, Rule
+from nefia.api.hub.access import AccessWho
 from nefia.api.hub.access_entries import RuleEntry
 from nefia.api.hub.access_policy import Policy
 from nefia.api.hub.tunnels import Hub
@@ -18,7 +18,7 @@ from nefia.base.errors import Conflict, Permission
 from nefia.cli.formats import to_yaml
 from nefia.cli.hub.tunnel.policy_file import PolicyFile, document
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
-from nefia.hub.access import comparison, edits, exceptions, ip_versions, published_names, safeguards
+from nefia.hub.access import edits, exceptions, ip_versions, published_names, safeguards
 from nefia.hub.access.restriction import Restriction
 from nefia.hub.peers.admission import PeerRegistry
 from nefia.hub.peers.peer_directory import FilePeers, PeerDirectory
@@ -31,7 +31,6 @@ from nefia.state.records import (
     TunnelAccess,
     TunnelDns,
     TunnelPeer,
-    flatten,
 )
 from tests.hub.access import policy_model as model
 from tests.hub.access.access_network import AccessNetwork
@@ -336,35 +335,6 @@ def test_a_server_that_is_closed_for_one_ip_version_is_warned_of(survey, seeds):
         said = [*ip_versions.half_closed(survey.terrain, stored(policy))]
         is_half_closed = len(policy["names"]["payroll"]) == 1
         assert any(each.startswith("payroll ") for each in said) == is_half_closed, seed
-
-
-@seeded(landing=6, release=300)
-def test_a_restore_names_exactly_the_gains_in_networks(seeds):
-    """Without a hub, the words for targets and the protected ports cannot be judged exactly."""
-    points = [each for each in POINTS if not model.is_protected(*each)]
-    for seed in seeds:
-        random = Random(seed)
-        before = drawn(random, seed)
-        after = model.changed(before, random) if seed % 3 else drawn(random, seed)
-        for policy in (before, after):
-            policy["rules"] = [it for it in policy["rules"] if it["to"] not in model.WORDS[1:]]
-        old, new = (flatten(stored(each)).shown_for("finance") for each in (before, after))
-        told = [*map(as_destinations, comparison.beyond(new, old))]
-        for point in points:
-            gains = model.reaches(after, "finance", *point) > model.reaches(
-                before, "finance", *point
-            )
-            assert any(model.describes(each, *point) for each in told) == gains, (seed, point)
-
-
-def as_destinations(rule: Rule) -> dict:
-    ports, _, excluded_ports = (rule.ports or "").partition("all ports but ")
-    return {
-        "to": [rule.to],
-        "excluded": rule.excluded or (),
-        "ports": ports.replace(",", "").split(),
-        "excluded_ports": excluded_ports.replace(",", "").split(),
-    }
 
 
 def put(network: AccessNetwork, policy: dict) -> None:

@@ -11,7 +11,17 @@ from msgspec.structs import replace
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NewerFormat, NotFound
 from nefia.node.replication.replica import Replica
 from nefia.state.limits import DAY_MS
-from nefia.state.records import KINDS, Counters, PeerProfile, Person, TunnelPeer, TunnelRecord
+from nefia.state.records import (
+    KINDS,
+    AccessRule,
+    Counters,
+    Identity,
+    PeerProfile,
+    Person,
+    TunnelAccess,
+    TunnelPeer,
+    TunnelRecord,
+)
 from nefia.state.restore import encode_step, steps
 from nefia.state.tunnels.restores import INSTANTS
 from tests.hub.actions.office import PRINTER, Office, new_key
@@ -160,6 +170,39 @@ async def test_a_person_who_is_suspended_here_stays_so_after_a_fill(office: Offi
     assert laptops["Max"] in access(office)
     assert laptops["Eve"] not in access(office)
     assert (await office.peer("eve"))["state"] == "disabled"
+
+
+async def test_a_fill_gives_no_device_more_than_it_had(office: Office) -> None:
+    """The new hub has the wide rule of nefia setup, and knows Eve and Max without their limits."""
+    laptops = {"Eve": new_key(), "Max": new_key()}
+    eve = Person("local", "Eve", "Eve", is_suspended=True)
+    records = [eve, Person("local", "Max", "Max", group="guests")]
+    for number, (name, key) in enumerate(laptops.items()):
+        records.append(TunnelPeer("wg0", name.lower(), key, (f"10.77.0.{10 + number}/32",)))
+        records.append(PeerProfile("wg0", key, identity=Identity.local(name)))
+        await office.ask("person_add", name=name)
+    records.append(TunnelAccess("wg0", rules=(AccessRule("guests", "hub"),)))
+    await office.tunnel("access_allow", group="guests", to=["10.1.0.0/16"], default="any")
+
+    await restore(office, of_another_cluster(office, *records), "fill")
+
+    assert laptops["Eve"] not in access(office)
+    assert access(office)[laptops["Max"]][0] == {"hub"}
+
+
+async def test_a_fill_from_a_younger_cluster_leaves_each_guest_their_time(office: Office) -> None:
+    saved = of_another_cluster(office)
+    expires_ms = saved[0][1].time_ms + 20_000
+    till = TunnelPeer("wg0", "till", new_key(), ("10.77.0.4/32",), expires_ms=expires_ms)
+    saved = of_another_cluster(office, till)
+    await trio.sleep(30)
+    await office.ask("person_add", name="Gina")
+
+    await restore(office, saved, "fill")
+
+    assert till.public_key in access(office)
+    await trio.sleep(30)
+    assert (await office.peer("till"))["state"] == "expired"
 
 
 async def test_a_peer_that_is_added_during_a_fill_ends_it(office: Office) -> None:
