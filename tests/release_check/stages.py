@@ -183,7 +183,7 @@ DAEMONS = (
     trial("acme", "test_acme.py", (*NETWORK, debian("pebble")), sample="failovers"),
     trial("leavers", "test_leavers.py test_lifetime.py", BROWSER + LEMONLDAP, sample="failover"),
     trial("queue", "test_queue.py", (*NETWORK, debian("jq"))),
-    trial("sustained", "test_sustained.py"),
+    trial("sustained", "test_sustained.py", HISTORY),
     trial("reactor", "test_reactor.py test_noisy_sender.py"),
     trial(
         "disks",

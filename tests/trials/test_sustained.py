@@ -6,10 +6,14 @@ No acknowledged task is lost, no result goes within its minute, and the store is
 import time
 from itertools import cycle, islice
 
+import pytest
+
+import nefia
 from tests.lab import faults
 from tests.lab.cluster import new_cluster
 from tests.lab.daemon import PATIENT
 from tests.lab.queue_load import LEASE_SECONDS, QueueLoad
+from tests.releases import RELEASES
 from tests.waiting import LIMIT_SECONDS, until
 
 LIMIT_MIB = 16
@@ -50,3 +54,41 @@ def test_a_full_queue_goes_on_through_failures(workdir, sized):
             load.finish()
         cluster.wait_equal()
         print(f"{load.shared.pushed.value} tasks; {load.shared.read_again.value} old results read")
+
+
+def test_a_producer_goes_on_through_an_upgrade_and_evictions_begin_after_it(workdir):
+    with new_cluster(workdir, raft=PATIENT) as cluster:
+        for daemon in cluster.daemons:
+            daemon.release = RELEASES[-1]
+            daemon.configure(state_limit="2MiB")
+        leader = cluster.form().wait_healthy()
+        followers = [daemon for daemon in cluster.daemons if daemon is not leader]
+        client = nefia.Client(followers[0].socket)
+
+        def do_tasks():
+            ids = [client.push(0).id, client.push(0).id, *client.push_many(range(298))]
+            left = set(ids)
+
+            def do(task, _):
+                left.remove(task.id)
+                if not left:
+                    worker.stop()
+
+            worker = nefia.Worker(client, "default", do)
+            worker.run()
+            return ids
+
+        # The client's daemon is old, then only the leader is, and then no member.
+        first = do_tasks()[0]
+        for daemon in (*followers, leader):
+            assert client.task(first).state == "done"
+            with faults.stop(daemon):
+                daemon.release = None
+            cluster.wait_healthy()
+            do_tasks()
+        for _ in range(4):
+            do_tasks()
+        until(lambda: next(client.tasks()).id != first, "the first task is evicted")
+        with pytest.raises(nefia.NotFound, match="no longer kept"):
+            client.wait(first)
+        cluster.wait_equal()
