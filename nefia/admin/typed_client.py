@@ -51,8 +51,9 @@ MAX_POLL_SECONDS = 1.0
 socket. Its pause doubles up to this."""
 QUIET_SECONDS = 1.0
 """A call that has waited for this long says so. Most failovers are over sooner."""
-ROOM_SECONDS = 60.0
-"""How much longer than its timeout `push_many` waits for room: a result stays for this long."""
+ROOM_SECONDS = 15 * 60.0
+"""How much longer than its timeout `push_many` waits for room. Each result stays for a minute, so
+a full backlog with results of 10 KB needs about five minutes to drain."""
 
 
 _log = logging.getLogger("nefia.client")
@@ -146,7 +147,7 @@ class Client:
 
         The tasks are committed in batches, so an error may come after some were pushed. Its
         `details["pushed"]` are their ids. Repeat the call with `details["request_id"]` to go on.
-        A batch waits for room as `push` does, but for a minute longer.
+        A batch waits for room as `push` does, but for 15 minutes longer.
         """
         options = api.TaskParams(
             payload=Json.of(None),

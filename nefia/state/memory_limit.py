@@ -326,6 +326,8 @@ class Budget:
         """Like `refusal`, for a leader that has not proposed `push` yet. It changes no record."""
         if request_id in self._requests:
             return None
+        if type(push) in PLAIN_PUSHES and self._queue.spare_from_ms <= now:
+            return None  # Its entry may evict tasks for it.
         self._is_share_used_up = share.is_used_up(self._queue, now)
         return self.refusal(push, bool(request_id) and not self._requests.replaces_one(push), now)
 
@@ -443,6 +445,11 @@ class Budget:
         growth_bytes = max(0, self._growth_bytes(command, adds_id, now))
         is_ongoing = type(command) in _ONGOING_WORK
         is_push = type(command) in PLAIN_PUSHES
+        if is_push and growth_bytes:
+            missing_bytes = used_bytes + growth_bytes - self._push_ceiling(limit)
+            if share.make_room_for_push(self._queue, missing_bytes, now):
+                used_bytes = self.used_bytes
+                growth_bytes = self._growth_bytes(command, adds_id, now)  # Its queue may have gone.
         fits = not growth_bytes or used_bytes + growth_bytes <= self._ceiling(command, limit)
         if is_push:
             self.was_full = not fits

@@ -19,7 +19,7 @@ from tests.waiting import LIMIT_SECONDS, until
 QUEUE = "sustained"
 BATCH = 1000
 LEASE_SECONDS = 5
-CLIENT_SECONDS = 120.0
+CLIENT_SECONDS = 900.0
 READ_AGAIN_SECONDS = 45.0
 """How long after its push a result is read a second time. The rest of 60 s is for an outage."""
 

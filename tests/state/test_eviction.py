@@ -109,6 +109,18 @@ def test_old_tasks_make_way_for_a_backlog():
     assert fill(driver, lambda _: push()) > 0.95 * fill(state(), lambda _: push())
 
 
+def test_old_tasks_make_way_for_a_large_push_unless_it_cannot_fit():
+    driver = state()
+    flood(driver, rounds=5)
+    driver.wait(MINUTE_MS)
+    assert driver.refused(c.PushTasks((c.NewTask(b"1"),) * 700)) == "overloaded"
+    assert driver.machine.queue_stats()["busy"].done == 1000
+    large = c.PushTasks((c.NewTask(b"1"),) * 500)
+    assert driver.machine.budget.early_refusal(large, "r", driver.now_ms) is None
+    assert driver.machine.queue_stats()["busy"].done == 1000
+    assert len(driver.do(large).tasks) == 500
+
+
 def test_a_task_that_has_gone_has_no_outcome():
     driver = state()
     flood(driver, rounds=10)

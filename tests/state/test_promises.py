@@ -43,7 +43,8 @@ class Scene:
 
     def apply(self, *changes: tuple[c.Command, str]) -> list:
         entry = [c.Change(self.now_ms, request_id, command) for command, request_id in changes]
-        was_crowded = self.machine.budget.used_bytes > 0.49 * LIMIT
+        pushes = sum(len(getattr(command, "tasks", ())) for command, _ in changes)
+        was_crowded = self.machine.budget.used_bytes > 0.49 * LIMIT or pushes > 100
         outcomes = self.machine.apply(self.machine.applied_index + 1, entry)
         assert self.twin.apply(self.twin.applied_index + 1, entry) == outcomes
         self.check_what_has_gone(was_crowded)
@@ -103,7 +104,7 @@ class Scene:
         has_keys = random.random() < 0.15
         tasks = tuple(
             c.NewTask(b"%d" % n, queue, key=f"{number}-{n}" if has_keys else "", max_attempts=1)
-            for n in range(random.choice((1, 10, 60)))
+            for n in range(random.choice((1, 1, 10, 10, 60, 60, 120)))
         )
         push = random.choice((c.PushTasks(tasks), c.PushInSlot(tasks, "s", number)))
         # Only a leader asks this, so it must leave no trace.

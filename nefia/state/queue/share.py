@@ -40,6 +40,17 @@ def make_room(queue: Queue, used_bytes: int, now: int) -> None:
         queue.evict(excess_bytes + share_bytes(queue) // SLACK_DIVISOR, now)
 
 
+def make_room_for_push(queue: Queue, missing_bytes: int, now: int) -> bool:
+    """Evict tasks for a push that is larger than the last quarter, and tell whether any has gone.
+
+    None goes for a push that could not fit anyway.
+    """
+    can_help = 0 < missing_bytes <= queue.finished.successful_bytes and queue.spare_from_ms <= now
+    if can_help:
+        queue.evict(missing_bytes, now)
+    return can_help
+
+
 def next_eviction_ms(queue: Queue, used_bytes: int) -> int | None:
     """Return the time from which `make_room` has work to do, if it will have any."""
     if _excess_bytes(queue, used_bytes) <= 0 or queue.spare_from_ms == math.inf:
@@ -76,8 +87,8 @@ def refusal(queue: Queue) -> Refusal:
     if queue.spare_from_ms < math.inf and queue.promised_bytes <= share_bytes(queue):
         return NoRoomYet(
             "overloaded",
-            f"{fact} A result stays for a minute, so there will be room within that time. "
-            "To go faster, return smaller results or raise state_limit.",
+            f"{fact} A result stays for a minute, so there will be room once the workers have "
+            "caught up. To go faster, return smaller results or raise state_limit.",
         )
     if queue.may_evict:
         keys = format_size(queue.spent.footprint_bytes)
