@@ -9,10 +9,14 @@ from nefia.config.schema.service_base import ServiceBase
 
 
 class Sharing:
-    """Two services share something if one has a path of the other, or a path below that."""
+    """Two services share something if one has a path of the other, or a path below that.
 
-    def __init__(self, services: Sequence[ServiceBase]) -> None:
+    Without `counts_files`, only the directories in their data keys count.
+    """
+
+    def __init__(self, services: Sequence[ServiceBase], *, counts_files: bool = True) -> None:
         self._services = services
+        self._counts_files = counts_files
 
     def exists_between(self, name: str, other: str) -> bool:
         if name not in self._paths or other not in self._paths:
@@ -27,7 +31,8 @@ class Sharing:
         """A volume is left out, since each Compose project has its own of the same name."""
         found = {}
         for each in self._services:
-            paths = map(PurePath, (*files_used_by(each, self._services), *each.declared.places))
+            files = files_used_by(each, self._services) if self._counts_files else ()
+            paths = map(PurePath, (*files, *each.declared.places))
             found[each.name] = {path for path in paths if path.is_absolute()}
         return found
 

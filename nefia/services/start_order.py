@@ -15,8 +15,8 @@ each earlier one with which it shares files or data.
 A migration may take minutes. Meanwhile the later services start, unless the pushed version has
 changed them too: new code must not meet the old schema. That also holds after it has failed.
 
-Only a service's first start in a tenure has a turn, and its first after a reload has changed it. No
-service is stopped because one that it needs has failed.
+Only a service's first start in a tenure has a turn, and its first after a reload has changed it.
+Nothing here stops a service because another has failed: see `dependents` for that.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence

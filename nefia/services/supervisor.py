@@ -11,7 +11,8 @@ methods here then decide everything:
 `start_order` says whose turn it is to start. A service that is not *vital*, such as the portal,
 starts last, wherever it is listed. A *companion* is not in nefia.yaml: a feature adds it to another
 service. It starts as soon as that service runs, and holds up no other. It is not vital, but its
-failures move the services too.
+failures move the services too. A *dependent* declares a directory of an earlier service, and
+restarts with that one (`dependents`).
 
 Two things can block a start. An *obstacle*, such as an interface that is down, concerns one
 service. A *hold*, such as a pushed configuration that is not installed yet, concerns all.
@@ -41,6 +42,7 @@ from nefia.base.errors import NotFound, ServiceFailed
 from nefia.config import ServiceConfig
 from nefia.config.queue_worker import job_seconds, planned_stop_seconds
 from nefia.services import phases
+from nefia.services.dependents import holds_up_dependents, providers_by_name
 from nefia.services.interface import (
     BatchEnded,
     HealthSource,
@@ -75,6 +77,7 @@ STABLE_SECONDS = 30.0
 """After running for this long, a service's back-off is reset."""
 RECONFIGURED = "the configuration has changed"
 _UP = (Phase.STARTING, Phase.RUNNING)
+_AT_WORK = (*_UP, Phase.BETWEEN_BATCHES)
 _BEFORE_RUNNING = (ServiceState.WAITING, ServiceState.STARTING)
 
 _log = structlog.get_logger("nefia.services")
@@ -111,6 +114,8 @@ class Supervisor:
         self._removed: list[Supervised] = []
         """The services that a reload has taken out of `all`, until nothing is left of them."""
         self._to_start = StartOrder(health.versions.is_changed)
+        self._providers = providers_by_name(self.all)
+        """The names of each dependent's providers."""
         self._to_stop: list[Supervised] = []
         """The services that have to leave, in order. The first has its turn."""
         self._is_comparing = False
@@ -160,7 +165,11 @@ class Supervisor:
                 await self._stop(each)
                 may_start = self._next_step(each) is Event.START
                 return await self._start(each, tenure) if may_start else Event.GONE
-            case Phase.FAILED | Phase.FINISHING_JOBS | Phase.STOPPING | Phase.LEAVING:
+            case Phase.FAILED | Phase.FINISHING_JOBS:
+                await self._stop(each)
+                return Event.GONE
+            case Phase.STOPPING | Phase.LEAVING:
+                await self._until_dependents_stop(each)
                 await self._stop(each)
                 return Event.GONE
             case Phase.BACKING_OFF:
@@ -178,6 +187,7 @@ class Supervisor:
         """Try once to start the service, unless its data is not here, or goes meanwhile."""
         each.stop_reason = ""
         each.is_stale = False
+        await self._until_dependents_stop(each)
         if self._health.data.has_data(each.name):
             if obstacle := await self._health.data.examine(each.name):
                 each.error = obstacle
@@ -319,6 +329,16 @@ class Supervisor:
             each.service.fence()
         self._note_lingering(each)
 
+    async def _until_dependents_stop(self, provider: Supervised) -> None:
+        """A worker is not awaited, since its jobs may take minutes, which would be downtime."""
+
+        def is_awaited(each: Supervised) -> bool:
+            is_dependent = provider.name in self._providers.get(each.name, ())
+            return is_dependent and not each.is_worker and each.phase in phases.STARTED
+
+        while self._providers and any(map(is_awaited, self._active)):
+            await self._advanced.wait()
+
     # Who waits, and whose turn it is.
 
     def _next_step(self, each: Supervised) -> Event:
@@ -344,7 +364,14 @@ class Supervisor:
         if obstacle := health.obstacle(each.service.config) or health.data.obstacle(each.name):
             each.error = obstacle
             return Event.BLOCK
+        if self._missing_provider(each):
+            return Event.BLOCK
         return Event.START
+
+    def _missing_provider(self, each: Supervised) -> Supervised | None:
+        names = self._providers.get(each.name, ())
+        providers = (self._in_force(self.find(name)) for name in names)
+        return next(filter(holds_up_dependents, providers), None)
 
     def _awaits_turn(self, each: Supervised) -> bool:
         """Only a service's first start has a turn. A restart waits for no other service.
@@ -396,6 +423,7 @@ class Supervisor:
         if not self._running:
             return
         self._stop_in_turn()
+        self._stop_dependents()
         if any(each.is_worker for each in self._removed):
             for each in self.all:  # Whether they follow its jobs may have changed.
                 self._reconsider(each)
@@ -415,6 +443,12 @@ class Supervisor:
             if first.phase is not Phase.IDLE:
                 return
             self._to_stop = others or self._outgoing  # Another reload may have come meanwhile.
+
+    def _stop_dependents(self) -> None:
+        """Stop each service whose provider has failed, or is about to stop or start."""
+        for each in self._active if self._providers else ():
+            if each.phase in _AT_WORK and (provider := self._missing_provider(each)):
+                self._ask_to_stop(each, f"it restarts with {provider.name}")
 
     def _start_in_turn(self) -> None:
         """Let the next service start, once the one before it runs, fails or has a reason not to."""
@@ -721,6 +755,7 @@ class Supervisor:
             _log.info(
                 "services_changed", new=[e.name for e in added], old=[e.name for e in removed]
             )
+        self._providers = providers_by_name(self.all)
         self._removed += reversed(removed)
         self._removed.sort(key=lambda each: each.position, reverse=True)
         for each in reversed(removed):
@@ -898,6 +933,8 @@ class Supervisor:
 
     def why_not_launched(self, each: Supervised) -> str:
         """Name the broken service, if any, for which this one waits."""
+        if each.phase is Phase.BLOCKED and (provider := self._missing_provider(each)):
+            return f"it waits for {provider.name}, with which it shares a directory"
         cause = self._to_start.cause_of_wait(each)
         if each.phase is not Phase.QUEUED or cause is None:
             return ""
@@ -928,6 +965,14 @@ class Supervisor:
         """Return how long a planned stop may take. A replaced worker has its old `stop_timeout`."""
         namesakes = (it for it in (*self.all, *self._removed) if it.name == name)
         return max(planned_stop_seconds(it.service.config) for it in namesakes)
+
+    def with_dependents(self, name: str) -> set[str]:
+        """Return the names of the services that a stop of this one stops, with its own."""
+        found = {name}
+        for dependent, providers in self._providers.items():  # They are in the list's order.
+            if not found.isdisjoint(providers):
+                found.add(dependent)
+        return found
 
     def _status_of(self, each: Supervised) -> ServiceStatus:
         hold = self._hold() if each.phase is Phase.BLOCKED else ""

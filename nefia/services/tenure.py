@@ -618,7 +618,8 @@ class TenureManager(LeaderServices):
     async def settle(self, name: str) -> None:
         supervisor = self.supervisor
         started_by = self._clock.now() + supervisor.find(name).service.config.start_timeout
-        with self._clock.deadline_scope(started_by + supervisor.stop_seconds(name)):
+        stop_seconds = sum(map(supervisor.stop_seconds, supervisor.with_dependents(name)))
+        with self._clock.deadline_scope(started_by + stop_seconds):
             # A reload may replace the service meanwhile.
             while self.is_serving and not (each := supervisor.shown(name)).is_as_wanted:
                 if each.is_wanted and supervisor.is_paused(each):

@@ -156,7 +156,9 @@ class ServiceBase:
             "The earlier services that it [waits for](../guides/services.md#start-and-failure) "
             "while they cannot start. `[]` means none. Without the key, these are each hook, "
             "address, tunnel, oneshot unit and command with `migrate` or `before_start`, and each "
-            "service with which it shares files or data.",
+            "service with which it shares files or data. If it shares a data directory with one "
+            "of them, it also [restarts with that one](../guides/data.md#one-directory-for-several-"
+            "services).",
         ),
     )
     env: tuple[tuple[str, str], ...] = field(
