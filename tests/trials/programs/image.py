@@ -10,7 +10,7 @@ from tools.debian_package import NETWORK
 
 VENV = "/opt/venv"
 """A virtual environment with all of `FROM_PYPI`."""
-FROM_DEBIAN = "curl nginx-light nodejs npm redis-server"
+FROM_DEBIAN = "curl nginx-light nodejs npm redis-server sqlite3"
 FROM_PYPI = "celery[redis] django fastapi gunicorn huey redis rq uvicorn"
 FROM_NPM = "express"
 INSTALL = f"""set -ef
