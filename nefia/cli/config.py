@@ -64,7 +64,7 @@ lazy from nefia.config.push.bundle import (
 )
 lazy from nefia.config.push.changes import describe
 lazy from nefia.config.push.draft import not_portable
-lazy from nefia.config.push.fallback import NoWayBack, WayBack, last_good, way_back
+lazy from nefia.config.push.fallback import NoWayBack, WayBack, way_back
 lazy from nefia.config.push.history import History
 lazy from nefia.config.push.installation import is_untouched
 lazy from nefia.config.push.plan import PushPlan
@@ -80,6 +80,7 @@ lazy from nefia.services import machine_faults
 lazy from nefia.services.virtual_ip import placement
 lazy from nefia.services.virtual_ip.interfaces import missing_interfaces
 lazy from nefia.state.cluster.statements import encode_statement
+lazy from nefia.state.cluster.trials import KEPT_TRIALS, last_good
 lazy from nefia.tls.operator_key import require_key, sign
 
 PUSH_SECONDS = 150.0
@@ -270,7 +271,7 @@ def _last_good(setup: Setup, status: Status) -> str:
         )
     trials = config_trial.known_trials(setup, status)
     newest = max([status.config_version.cluster, *trials])
-    return str(last_good(newest, config_trial.not_good(trials)))
+    return str(last_good(newest, config_trial.states_of(trials)))
 
 
 def _review(config: Config, name: str, bundle: Bundle, why: str) -> None:
@@ -339,7 +340,9 @@ class SignedPush:
         if self._status.feature_level < TRIALS_LEVEL:
             return NoWayBack(config_trial.OLDER_MEMBER)
         trials = config_trial.known_trials(self._setup, self._status)
-        to = last_good(version, config_trial.not_good(trials))
+        to = last_good(version, config_trial.states_of(trials))
+        if to and version - to > KEPT_TRIALS:  # One of them may have forbidden going back.
+            return NoWayBack(f"the cluster no longer knows all that has failed since version {to}")
         return way_back(self._config, self._history(), to, Bundle.decode(self._bundle))
 
     def _request(self, version: int) -> ConfigPush:

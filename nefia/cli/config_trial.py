@@ -40,8 +40,8 @@ def known_trials(
     return {each.version: each for each in found.trials}
 
 
-def not_good(trials: dict[int, VersionTrial]) -> set[int]:
-    return {version for version, each in trials.items() if each.state != "good"}
+def states_of(trials: dict[int, VersionTrial]) -> dict[int, str]:
+    return {version: each.state for version, each in trials.items()}
 
 
 def await_good(setup: Setup, version: int) -> None:

@@ -1,4 +1,4 @@
-"""`migrate` runs once for each version that changes its service, and never for a rollback."""
+"""`migrate` runs once for each version that changes its service, and not again for a rollback."""
 
 import os
 
@@ -61,3 +61,13 @@ async def test_a_service_that_a_reload_has_given_the_new_code_migrates_at_the_pu
         await soon(lambda: site.serving().get("web") == "good 2")
         assert (await site.config(leader, "push", "--yes")).exit_code == 0
         assert migrated(site) == ["good 1", "good 2"]
+
+
+@pytest.mark.release
+async def test_a_rollback_to_a_version_that_has_never_migrated_does_not_skip_that():
+    async with deployments(web=MIGRATES) as site:
+        standby = site.members[1]
+        assert (await site.deploy(standby, "unmigratable 2")).exit_code == EXIT_REVERTED
+        assert (await site.config(standby, "rollback", "2", "--yes")).exit_code == EXIT_REVERTED
+        assert site.serving()["web"] == "good 1"
+        assert migrated(site) == ["good 1", "unmigratable 2", "unmigratable 2"]

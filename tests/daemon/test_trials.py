@@ -244,3 +244,28 @@ async def test_a_failed_migration_that_stays_takes_no_later_service_down():
         assert "before_start of dns" in failed.stderr
         await trio.sleep(8)
         assert site.serving() == {"web": "good 1"}
+
+
+@pytest.mark.release
+async def test_retries_of_a_failed_push_do_not_displace_the_last_good_version(monkeypatch):
+    monkeypatch.setattr("nefia.config.push.history.KEPT_VERSIONS", 2)
+    monkeypatch.setattr("nefia.provisioning.push.collector.KEPT_VERSIONS", 2)
+    async with deployments() as site:
+        standby = site.members[1]
+        for _ in range(3):
+            assert (await site.deploy(standby, "exits 2", "--no-revert")).exit_code == 1
+        assert (await site.config(standby, "rollback", "--yes")).exit_code == 0
+        assert site.serving() == FIRST
+
+
+@pytest.mark.release
+async def test_the_dates_that_a_deployment_gives_its_files_decide_nothing():
+    """`rsync -a` and `tar` keep the dates of the build, whose clock may be wrong."""
+    async with deployments() as site:
+        standby = site.members[1]
+        os.utime(standby.directory / "dns.sh", (0, 2**32))
+        assert (await site.deploy(standby, "exits 2")).exit_code == EXIT_REVERTED
+        assert (await site.config(standby, "push", "--yes")).exit_code == EXIT_REVERTED
+        for name in ("dns.sh", "web.sh"):
+            os.utime(standby.directory / name, (0, 0))
+        assert (await site.config(standby, "push", "--yes")).exit_code == 0

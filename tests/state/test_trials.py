@@ -77,7 +77,7 @@ def test_only_the_newest_trials_are_kept_and_a_snapshot_has_them(driver):
     for version in range(3, 2 * KEPT_TRIALS):
         driver.do(replace(push(version, "web"), no_revert=True))
     loaded = Machine.from_records(driver.machine.snapshot_records())
-    assert len(loaded.trials.in_order()) == KEPT_TRIALS
+    assert len(loaded.trials.in_order()) == KEPT_TRIALS + 1  # Version 1 is the last good one.
     assert loaded.trials.open == driver.machine.trials.open
     assert loaded.digest() == driver.machine.digest()
 
@@ -94,3 +94,36 @@ def test_a_migration_stays_due_until_it_has_succeeded_or_is_rolled_back(driver):
     assert due_after(NoteMigration(4, "web")) == ("jobs",)
     assert due_after(replace(push(5), migrating=both)) == ("jobs",)
     assert due_after(push(6, "jobs")) == ()
+
+
+def test_going_back_to_a_version_whose_service_was_stopped_keeps_its_migration_due(driver):
+    driver.do(replace(push(3, "web"), migrating=("web",)))
+    driver.do(EndTrial(3))
+    driver.do(replace(push(4, "dns", back_to=3), migrating=("web",)))
+    driver.do(EndTrial(4, "dns crashes"))
+    assert driver.machine.trials.current.unmigrated == ("web",)
+
+
+def test_a_migration_that_succeeds_covers_the_earlier_versions(driver):
+    driver.do(replace(push(3, "web"), migrating=("web",)))
+    driver.do(EndTrial(3))
+    driver.do(replace(push(4, "web", back_to=3), migrating=("web",)))
+    driver.do(NoteMigration(4, "web"))
+    driver.do(EndTrial(4, "web crashes"))
+    assert driver.machine.trials.current.unmigrated == ()
+
+
+def test_a_fallback_is_tried_on_all_that_it_undoes(driver):
+    driver.do(EndTrial(2, "web crashes", stays_because="a rollback would need --force"))
+    driver.do(push(3, "dns", back_to=1))
+    driver.do(EndTrial(3, "dns crashes"))
+    assert {*driver.machine.trials.open.services} == {"web", "dns"}
+
+
+def test_the_last_good_version_is_known_after_any_number_of_failures(driver):
+    for version in range(2, 2 * KEPT_TRIALS):
+        driver.do(push(version, "web"))
+        driver.do(EndTrial(version, "it crashes", stays_because="a secret differs"))
+        assert driver.machine.trials.last_good(before=version) == 1
+        assert driver.machine.trials.last_good(before=version + 1) == 1
+    assert len(driver.machine.trials.records) == KEPT_TRIALS + 1

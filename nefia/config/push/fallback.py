@@ -5,8 +5,6 @@ leaked secret back. nefia does not guess what a secret is: anything counts that 
 The command decides this from the bundles alone, since the daemon must not choose what is signed.
 """
 
-from collections.abc import Container
-
 from attrs import field, frozen
 
 from nefia.base.errors import NefiaError
@@ -33,14 +31,6 @@ class NoWayBack:
     """A clause that follows "since"."""
 
 
-def last_good(before: int, not_good: Container[int]) -> int:
-    """Return the last good version before that one, or 0 for the state before the first push.
-
-    A version that has had no trial counts as good.
-    """
-    return next((it for it in range(before - 1, 0, -1) if it not in not_good), 0)
-
-
 def way_back(config: Config, history: History, to: int, pushed: Bundle) -> WayBack | NoWayBack:
     """Return the rollback from `pushed` to the kept version `to`, or why there is none."""
     if not to:
@@ -56,7 +46,10 @@ def way_back(config: Config, history: History, to: int, pushed: Bundle) -> WayBa
         old = PushPlan.of(config, bundle)
         new = PushPlan.of(config, pushed)
         if secrets := hidden_differences(old, new):
-            return NoWayBack(f"version {to} may have other secrets, in {listed(secrets)}")
+            return NoWayBack(
+                f"version {to} may have other secrets, in {listed(secrets)}. Variables count as "
+                "secrets, and so do files that not every user may read or reach"
+            )
         require_nothing_revoked(config, as_kept)
     except NefiaError as error:
         return NoWayBack(f"a rollback to version {to} would be refused: {error.message}")

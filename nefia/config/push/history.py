@@ -124,10 +124,11 @@ class History:
             edit = max((each.edit + 1 for each in same_base), default=first_edit)
             self.add(evolve(kept, edit=edit), data)
 
-    def prune(self) -> None:
+    def prune(self, last_good: int = 0) -> None:
         """Keep the newest pushes, and the newest local edits that they have overwritten.
 
-        All else is deleted, except for the installed version.
+        All else is deleted, except for the installed version and the last good one before it. A
+        script's retries of a failed push would otherwise leave nothing to roll back to.
         """
         entries = self.entries()
         installed = self.store.installed()
@@ -138,6 +139,7 @@ class History:
             first = newest_dropped + 1
         edits = [each for each in entries[first:] if each.edit]
         for each in entries[:first] + edits[:-KEPT_VERSIONS]:
-            if each.version != installed:
+            is_last_good = each.is_pushed and self.name_of(each) == str(last_good)
+            if each.version != installed and not is_last_good:
                 self.store.forget(each.version)
         self.store.tidy()

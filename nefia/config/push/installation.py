@@ -47,7 +47,6 @@ def install(
             writer.submit(config, history.cluster_id, statement, data, is_check=False)
             plan = PushPlan.of(config, bundle)  # nefia.yaml may have been edited meanwhile.
         store.install(version, plan.writes(config))
-    history.prune()
 
 
 def _keep_overwritten(
@@ -101,7 +100,8 @@ def is_edited(config: Config, history: History, base: Version, state: PushPlan) 
 def is_untouched(config: Config, history: History) -> bool:
     """Return whether nobody has written a service's file since this node's last installation.
 
-    The content cannot tell that: a deployment may bring the same files again on purpose.
+    The content cannot tell that: a deployment may bring the same files again on purpose. Nor can
+    the mtime, which `rsync -a` and `tar` take from the build. Only the kernel sets the ctime.
     """
     plan = stored_plan(config, history, history.store.installed())
     if plan is None or config.path is None:
@@ -109,7 +109,7 @@ def is_untouched(config: Config, history: History) -> bool:
     installed_ns = history.store.installed_ns()
     try:
         paths = [config.path, *plan.files, *map(Path, contents_of(plan.file_sets))]
-        return all(path.stat().st_mtime_ns <= installed_ns for path in paths)
+        return all(path.stat().st_ctime_ns <= installed_ns for path in paths)
     except OSError:
         return False
 

@@ -82,9 +82,9 @@ class PushStore:
             return Version()
 
     def installed_ns(self) -> int:
-        """Return the time of the last installation. None of its files was modified later."""
+        """Return the time of the last installation. None of its files was written later."""
         with suppress(OSError):
-            return (self._directory / INSTALLED).stat().st_mtime_ns
+            return (self._directory / INSTALLED).stat().st_ctime_ns
         return 0
 
     def bundle(self, version: Version) -> bytes | None:

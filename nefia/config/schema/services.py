@@ -383,7 +383,7 @@ class CommandConfig(ProgramBase):
             "",
             "A command that must exit with 0 [once for each pushed version]"
             "(../guides/services.md#migrations) that changes the service, before that starts. It "
-            "never runs for a rollback. Otherwise it is like `before_start`.",
+            "is not repeated for a rollback. Otherwise it is like `before_start`.",
         ),
     )
     migrate_timeout: float = setting(

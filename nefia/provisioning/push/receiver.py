@@ -226,10 +226,12 @@ class Receiver:
         self, statement: Statement, data: bytes, release: Callable[[], None]
     ) -> None:
         now_s = int(self._outside.utc().timestamp())
-        arguments = self._config(), self.bundles.history(), statement, data, now_s
+        history = self.bundles.history()
+        last_good = self._node().machine.trials.last_good(before=statement.version)
         self.is_installing = True
         try:
-            await self.bundles.on_disk(install, *arguments)
+            await self.bundles.on_disk(install, self._config(), history, statement, data, now_s)
+            await self.bundles.on_disk(history.prune, last_good)
             if not await self._reload(release):
                 raise InvalidConfiguration("nefia.yaml was not reloaded; run nefia config check")
         finally:

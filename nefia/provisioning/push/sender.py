@@ -213,7 +213,7 @@ class Sender:
                 fallback=await self._keep_fallback(request, source, version.number + 1),
                 stays_because=request.stays_because,
                 no_revert=request.no_revert,
-                migrating=drafted.migrating,
+                migrating=self._migrating(source, drafted),
             )
             trial.check()
             try:
@@ -232,6 +232,11 @@ class Sender:
         await self._receiver.collector.keep_edited_away(base.number, earlier)
         behind = {n: each.message for n, each in answers.items() if isinstance(each, NefiaError)}
         return replace(pushed, installed=[*_with_files(answers)], behind=behind)
+
+    def _migrating(self, source: Source, drafted: Draft) -> tuple[str, ...]:
+        if source.rollback_of.isdecimal():
+            return self._node().machine.trials.unmigrated(int(source.rollback_of))
+        return drafted.migrating
 
     async def _keep_fallback(
         self, request: ConfigPush, source: Source, number: int

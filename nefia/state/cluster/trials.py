@@ -9,7 +9,7 @@ The leader judges (`provisioning.push.trials`). The state only keeps the verdict
 the next push, or with a `before_start` that makes going back harmful.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import takewhile
 
 from msgspec.structs import replace
@@ -20,7 +20,21 @@ from nefia.state.records import MAX_TRIED_SERVICES, Outcome, Refusal, TimeOutcom
 from nefia.state.tables import Table
 
 KEPT_TRIALS = 32
-"""More than a server keeps versions, so each of those has its result."""
+"""More than a server keeps versions, so each of those has its result. The trial of the last good
+version is kept too."""
+
+
+def last_good(before: int, states: Mapping[int, str]) -> int:
+    """Return the last good version before that one, or 0 for the state before the first push.
+
+    `states` are those of the kept trials. A recent version without a trial is from before feature
+    level 12, and counts as good. An older version may only have lost its record.
+    """
+    for version in range(before - 1, 0, -1):
+        is_recent = version > before - KEPT_TRIALS
+        if states.get(version) == "good" or (is_recent and version not in states):
+            return version
+    return 0
 
 
 class TrialTable(Table[int, Trial]):
@@ -46,6 +60,17 @@ class TrialTable(Table[int, Trial]):
         current = self.current
         return current if current and current.state == "on_trial" else None
 
+    def last_good(self, before: int) -> int:
+        return last_good(before, {version: it.state for version, it in self.records.items()})
+
+    def unmigrated(self, version: int) -> tuple[str, ...]:
+        """Return the migrations that are due in a rollback to this version. Mostly there are none.
+
+        Its code would otherwise meet a schema that is too old, as after a failed migration.
+        """
+        trial = self.records.get(version)
+        return trial.unmigrated if trial else ()
+
     def is_unproven(self, service: str) -> bool:
         """Return whether a version since the last good one has changed the service."""
         since_good = takewhile(lambda each: each.state != "good", self._backwards())
@@ -58,9 +83,12 @@ class TrialTable(Table[int, Trial]):
             yield trial
             trial = self.records.get(trial.version - 1)
 
+    def _since(self, version: int) -> Iterator[Trial]:
+        return takewhile(lambda each: each.version > version, self._backwards())
+
     def barrier(self, to: int) -> Trial | None:
         """Return a version since `to` behind which the cluster must not go back by itself."""
-        for each in takewhile(lambda each: each.version > to, self._backwards()):
+        for each in self._since(to):
             if each.state == "good" or each.no_revert or each.prepared:
                 return each
         return None
@@ -100,8 +128,11 @@ class TrialTable(Table[int, Trial]):
         trial = self.current
         if trial is None or trial.version != command.version:
             return Refusal("conflict", f"Version {command.version} is not the newest.")
-        others = tuple(name for name in trial.unmigrated if name != command.service)
-        self.put(trial.version, replace(trial, unmigrated=others))
+        # The schema is now as new as any earlier version needs it.
+        for each in self.in_order():
+            if command.service in each.unmigrated:
+                others = tuple(name for name in each.unmigrated if name != command.service)
+                self.put(each.version, replace(each, unmigrated=others))
         return TimeOutcome()
 
     def end(self, command: EndTrial, now: int) -> Outcome:
@@ -119,15 +150,19 @@ class TrialTable(Table[int, Trial]):
             return TimeOutcome()
         if trial.fallback is None or self.barrier(trial.fallback.to):
             return Refusal("conflict", f"Version {command.version} has no usable fallback.")
+        undone = (name for each in self._since(trial.fallback.to) for name in each.services)
+        unmigrated = self.unmigrated(trial.fallback.to)
+        services = _joined(undone, unmigrated)
         self.put(trial.version, failed)
         self._statements.store(PutStatement.of(trial.fallback.after(trial.version)), now)
-        self._add(Trial(trial.version + 1, trial.services, replaces=trial.version))
+        self._add(Trial(trial.version + 1, services, replaces=trial.version, unmigrated=unmigrated))
         return TimeOutcome()
 
     def _add(self, trial: Trial) -> None:
         self.put(trial.version, trial)
         for version in sorted(self.records)[:-KEPT_TRIALS]:
-            self.remove(version)
+            if version != self.last_good(before=trial.version):
+                self.remove(version)
 
 
 def _to_try(changed: tuple[str, ...], before: Trial | None) -> tuple[str, ...]:

@@ -22,7 +22,8 @@ class BeginTrial(Command, frozen=True, tag=140):
     stays_because: str = ""
     no_revert: bool = False
     migrating: tuple[str, ...] = ()
-    """The services with `migrate`, changed or not. A rollback names none."""
+    """The services with `migrate`, changed or not. A rollback names those that its version has
+    left `unmigrated`."""
 
     @classmethod
     def of(cls, signed: Statement) -> BeginTrial:

@@ -59,7 +59,7 @@ class Trial(Value, Record, frozen=True):
     replaces: int = 0
     """If this version is a fallback, the version that has failed."""
     unmigrated: tuple[str, ...] = ()
-    """The services whose `migrate` has yet to succeed with this version's files."""
+    """The services whose `migrate` has yet to succeed with this version, or with a later one."""
 
     def check(self) -> None:
         between("version", self.version, 1, limits.MAX_COUNTED - 1)
