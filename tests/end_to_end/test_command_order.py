@@ -125,7 +125,10 @@ def test_a_command_of_0_9_0_is_never_confined_unasked(workdir, orders):
         second.release = LAST
         second.start()
         declared = writer("shop", 2) | {"accept_local_data": [str(orders)]}
-        push(first, declared)
+        set_services(first, declared)
+        at_leisure(
+            lambda: not first.cli("config", "push", "--yes").returncode, "the other node is back"
+        )
         at_leisure(lambda: "accept_local_data" in json.dumps(second.settings()), "it has the key")
         upgrade(second)
         at_leisure(
