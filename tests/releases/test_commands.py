@@ -1,4 +1,4 @@
-"""Commands that worked with 0.8.0 go on working, and its members refuse the later keys clearly."""
+"""Commands that worked with 0.8.0 go on working, once they say where their data is."""
 
 import json
 import shutil
@@ -12,7 +12,7 @@ from tests.waiting import at_leisure
 pytestmark = [pytest.mark.end_to_end, as_root, with_namespaces]
 
 WITHOUT_THE_KEYS = "1c2f50d"
-IDLE = {"name": "idle", "kind": "command", "run": ["sleep", "infinity"]}
+IDLE = {"name": "idle", "kind": "command", "run": ["sleep", "infinity"], "accept_local_data": []}
 
 
 def workarounds(machine):
@@ -64,10 +64,13 @@ def test_the_workarounds_of_0_8_0_keep_working(workdir):
         node.release = None
         assert "belongs to the user nobody" in node.refused("config", "check")
         shutil.chown(node.disk / "app/bin/sleep", "root")
-        assert "own-path" in node.ok("config", "check")
+        assert "own-path may be from before" in node.refused("config", "check")
+        services = [each | {"accept_local_data": []} for each in services]
+        set_services(node, services)
         node.start()
         at_leisure(node.runs_services, "this version runs them")
 
+        node.ok("config", "push", "--yes")
         set_services(node, [*services, IDLE])
         node.ok("config", "push", "--yes")
         node.ok("config", "rollback", "--yes")

@@ -55,6 +55,16 @@ def check(hub, said, listings):
     assert (hub.path(PAGE).read_text(), hub.path(PAGE).stat().st_mode & 0o777) == ("second", 0o640)
 
 
+def declare_data(hub, release):
+    """Take the upgrade's step for a command from before 0.10.0. Return whether it was needed."""
+    if RELEASES.index(release) >= RELEASES.index("c0ae07d"):
+        return False
+    assert "services[0].data" in hub.refused("daemon")
+    text = hub.config.read_text()
+    hub.config.write_text(text.replace('"name": "site"', '"name": "site", "accept_local_data": []'))
+    return True
+
+
 def page_of(hub, said, link):
     url = urlsplit(said[link])
     portal = said.get("portal", "127.0.0.1:8080")
@@ -65,13 +75,18 @@ def test_peers_rules_links_and_pushed_versions_stay(site, release, said):
     [hub] = site.machines
     archive = str(FIXTURES / release / "hub.tar.xz")
     hub.run("tar", "--extract", "--keep-directory-symlink", "-C", "/", "-f", archive)
+    has_lacked_key = declare_data(hub, release)
     hub.start()
     site.serving()
     check(hub, said, said["listings"])
     assert "<form" in page_of(hub, said, "invitation")
     assert "<form" in page_of(hub, said, "login")
-    hub.type("nefia config rollback --yes")
-    assert hub.path(PAGE).read_text() == "first"
+    if has_lacked_key:
+        assert "services[0].data" in hub.refused("config", "rollback", "--yes")
+        assert "first" in hub.type("nefia config diff --show-secrets files 1")
+    else:
+        hub.type("nefia config rollback --yes")
+        assert hub.path(PAGE).read_text() == "first"
 
 
 def test_the_backup_restores_all_but_the_links(site, release, said):
@@ -81,6 +96,7 @@ def test_the_backup_restores_all_but_the_links(site, release, said):
     hub.type(
         "nefia restore hub.age --identity key --sha256 $(sha256sum <hub.age | cut -c-64) --yes"
     )
+    declare_data(hub, release)
     hub.start()
     site.serving()
     check(hub, said, [command for command in said["listings"] if command in IN_A_BACKUP])
