@@ -117,10 +117,12 @@ def _services(sections: Iterable[Values]) -> Iterator[ServiceBase]:
     for values in sections:
         of = KINDS.get(values.get("kind", ""))
         service = None if of is None else _build_section(of, values)
-        if service and service.is_worker and "stop_timeout" not in values:
-            yield with_workers_timeout(service)
+        if service is None:
+            yield ServiceBase(name=values.get("name", ""))
+        elif service.is_worker and "stop_timeout" not in values:
+            yield with_workers_timeout(service.with_own_limits(values))
         else:
-            yield service or ServiceBase(name=values.get("name", ""))
+            yield service.with_own_limits(values)
 
 
 def _build_section[T](of: type[T], values: Values) -> T | None:

@@ -10,15 +10,15 @@ from typing import Protocol
 
 from attrs import evolve, fields
 
-from nefia.base.text import format_duration, parse_duration
+from nefia.base.text import format_duration
 from nefia.config.schema.keys import settings_of
-from nefia.config.schema.service_base import LONGEST, ServiceBase
+from nefia.config.schema.service_base import LONGEST_SECONDS, ServiceBase
 from nefia.config.schema.services import CommandConfig, ServiceConfig
 
 RETURN_SECONDS = 1.0
 """What a stopping worker needs to stop its last commands, and to report on their tasks."""
 LONG_STOP_SECONDS = 30.0
-"""A longer `stop_timeout` suggests that the service is a worker."""
+"""A longer `stop_timeout` suggests that a service without data is a worker."""
 
 
 class _Stoppable(Protocol):
@@ -32,7 +32,9 @@ def with_workers_timeout(worker: ServiceBase) -> ServiceBase:
     A shorter one would kill and repeat its jobs in each switchover. An idle worker loses nothing by
     it, and neither do the clients, since a failure ends the wait.
     """
-    return evolve(worker, stop_timeout=parse_duration(LONGEST), has_workers_timeout=True)
+    return evolve(
+        worker, stop_timeout=LONGEST_SECONDS, has_workers_timeout=True, own_stop_seconds=0.0
+    )
 
 
 def compared_stop_timeout(service: ServiceBase) -> dict[str, object]:
@@ -49,9 +51,11 @@ def planned_stop_seconds(service: _Stoppable) -> float:
     A worker's tasks may use the whole `stop_timeout`. A task that ends in the last moment must
     still be acknowledged, or the next leader would repeat it.
     """
-    if isinstance(service, ServiceBase) and service.is_worker:
+    if not isinstance(service, ServiceBase):
+        return service.stop_timeout
+    if service.is_worker:
         return service.stop_timeout + RETURN_SECONDS
-    return service.stop_timeout
+    return service.own_stop_seconds or service.stop_timeout
 
 
 def job_seconds(service: _Stoppable) -> float:
@@ -70,6 +74,8 @@ def describe_stops(services: Sequence[ServiceConfig]) -> str:
     parts = ", ".join(f"{name} {format_duration(each)}" for name, each in seconds.items())
     total = format_duration(sum(seconds.values()))
     text = f"The services' stops can hold up a switchover for {total} ({parts})."
+    if any(each.own_stop_seconds for each in services):
+        text += " A shorter limit in a unit or a Compose file ends its stop sooner."
     if any(each.is_worker for each in services):
         text += " A failure that moves the services ends the wait for the workers' jobs."
     return text
@@ -87,7 +93,7 @@ def undeclared_workers(services: Sequence[ServiceConfig]) -> Iterator[str]:
                 "its jobs off, and they run again. To let them finish, begin run with nefia "
                 "itself; or let the wrapper exec it, and set finishes_jobs: true."
             )
-        elif has_others and each.stop_timeout > LONG_STOP_SECONDS:
+        elif has_others and each.stop_timeout > LONG_STOP_SECONDS and not each.declared.places:
             yield (
                 f"If another service fails, the stop of {each.name} can hold up its move for "
                 f"{format_duration(each.stop_timeout)}. If {each.name} only finishes its jobs in "

@@ -117,6 +117,8 @@ class ProjectFacts(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
     """The variables from which Compose takes secrets and configs."""
     secrets: tuple[tuple[str, str], ...]
     """The variables to mask in the containers' output."""
+    stop_seconds: float
+    """The time limit of its planned stop."""
 
 
 class Start(_Message, frozen=True, tag="start"):
@@ -136,6 +138,8 @@ class Start(_Message, frozen=True, tag="start"):
     triggers: tuple[str, ...] = ()
     """The socket, path and timer units of a `systemd` service that have failed at its start gate.
     They are started with it."""
+    is_oneshot: bool = False
+    """The unit of a `systemd` service has Type=oneshot."""
 
 
 class Finish(_Message, frozen=True, tag="finish"):
@@ -272,6 +276,8 @@ class Gone(_Message, frozen=True, tag="gone"):
     is_cleaned_up: bool
     error: str = ""
     """Why the clean-up has failed, if it has."""
+    stop_error: str = ""
+    """Why the stop that a `Stop` asked for has failed or had to kill, if it did."""
 
 
 class Ending(_Message, frozen=True, tag="ending"):

@@ -69,8 +69,9 @@ class ServiceSpec:
     environment: Mapping[str, str]
     """Variables for its commands, in addition to those that `Children.begin` sets."""
     start_timeout: float
-    """In seconds, as is `stop_timeout`."""
+    """In seconds, as are the other two."""
     stop_timeout: float
+    clean_up_timeout: float
 
 
 @define(eq=False)
@@ -103,6 +104,8 @@ class Lifecycle:
     """It was killed during its graceful stop, because the time for that was over."""
     is_gone: bool = False
     """The daemon has been told that only the clean-up remains."""
+    stop_error: str = ""
+    """Why its graceful stop has failed, or had to kill."""
     clean_up_error: str = ""
     start_seq: int | None = None
     """The request to answer when the start succeeds or fails."""
@@ -291,7 +294,7 @@ class Lifecycles:
         assert not self._services
         for name, plan in plans.items():
             limit = plan.leftovers_seconds or seconds
-            spec = ServiceSpec(name, plan, LEFTOVERS_ENVIRONMENT, limit, limit)
+            spec = ServiceSpec(name, plan, LEFTOVERS_ENVIRONMENT, limit, limit, limit)
             service = self._add(spec, Phase.CLEANING)
             self._clean_up(service, plan.leftovers)
 
@@ -299,7 +302,7 @@ class Lifecycles:
         """Stop all services at the same time. Their clean-up waits for `clean_up_all`."""
         self.cleaning_waits = True
         for service in list(self._services.values()):
-            self._stop(service, deadline, reason)
+            self._stop(service, deadline, reason, skips_steps=service.plan.stops_last())
 
     def fence_all(self) -> list[str]:
         """Fence all services, and return the names of those that were not fenced yet.
@@ -422,6 +425,8 @@ class Lifecycles:
                 return
             if service.phase is Phase.CLEANING:
                 service.clean_up_error = sentence
+            else:
+                service.stop_error = service.stop_error or sentence
             self._out.log(
                 "step_failed", service=service.name, phase=service.phase.value, detail=sentence
             )
@@ -446,13 +451,15 @@ class Lifecycles:
         if service.needs_lease and self.lease_end > self._out.now:
             self._out.add(RenewLease(service.run, service.plan, self.lease_end, self.extension))
 
-    def _stop(self, service: Lifecycle, deadline: float, reason: str) -> None:
-        """Stop gracefully until `deadline`. An aborted start skips the plan's `stop` steps."""
+    def _stop(
+        self, service: Lifecycle, deadline: float, reason: str, *, skips_steps: bool = False
+    ) -> None:
+        """Stop gracefully until `deadline`."""
         match service.phase:
             case Phase.STARTING:
                 self._out.answer(service.start_seq, f"its start was aborted: {reason}")
                 service.start_seq = None
-                service.steps.clear()
+                service.steps = deque(service.plan.stop if service.plan.stops_unready else ())
             case Phase.RUNNING:
                 service.steps = deque(service.plan.stop)
             case Phase.STOPPING:
@@ -460,6 +467,8 @@ class Lifecycles:
                 return
             case Phase.FENCED | Phase.CLEANING:
                 return
+        if skips_steps:
+            service.steps.clear()
         service.environment[REASON] = reason
         service.phase = Phase.STOPPING
         service.deadline = deadline
@@ -495,10 +504,11 @@ class Lifecycles:
             case Phase.STOPPING:
                 self._out.log("stop_took_too_long", service=service.name)
                 service.was_stop_cut_short = True
+                service.stop_error = f"it was killed after {service.spec.stop_timeout:g} s"
                 self._fence(service)
             case Phase.CLEANING:
                 self._out.log("clean_up_took_too_long", service=service.name)
-                service.clean_up_error = f"it took more than {service.spec.stop_timeout:g} s"
+                service.clean_up_error = f"it took more than {service.spec.clean_up_timeout:g} s"
                 service.steps.clear()
                 service.step = None
                 self._kill(service)
@@ -521,7 +531,7 @@ class Lifecycles:
         service.phase = Phase.CLEANING
         service.steps = deque(steps)
         service.environment[ROLE] = FOLLOWER
-        service.deadline = self._out.now + service.spec.stop_timeout
+        service.deadline = self._out.now + service.spec.clean_up_timeout
         self._advance(service)
 
     def _after_census(self, service: Lifecycle, census: Census) -> None:
@@ -555,7 +565,8 @@ class Lifecycles:
 
     def _forget(self, service: Lifecycle) -> None:
         del self._services[service.name]
-        self._out.send(Gone(service.name, is_cleaned_up=True, error=service.clean_up_error))
+        stop_error = service.stop_error if service.stop_seqs else ""
+        self._out.send(Gone(service.name, True, service.clean_up_error, stop_error))
         self._out.census_soon()
         for seq in service.stop_seqs:
             self._out.answer(seq)

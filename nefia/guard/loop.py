@@ -324,9 +324,13 @@ class GuardLoop:
         except OSError as error:
             self._send(Answered(message.seq, str(error)))
             return
-        stop_seconds = planned_stop_seconds(config)
         spec = ServiceSpec(
-            config.name, plan, message.environment, config.start_timeout, stop_seconds
+            config.name,
+            plan,
+            message.environment,
+            start_timeout=config.start_timeout,
+            stop_timeout=plan.stop_seconds or planned_stop_seconds(config),
+            clean_up_timeout=config.stop_timeout,
         )
         self._machine.start(boottime(), message.seq, spec)
 

@@ -38,7 +38,8 @@ class Run:
     is_hook: bool = False
     """The operator has written it, and may not know that it runs in the guard's sandbox."""
     seconds: float | None = None
-    """The time limit of a step of the start that has its own. `start_timeout` begins after it."""
+    """The time limit of a step of the start or of the clean-up that has its own. `start_timeout`
+    begins after it."""
     exit_seconds: float | None = None
     """Once this step of the stop has succeeded, the processes have only this long to exit."""
 
@@ -97,6 +98,13 @@ class Plan:
     """`main` follows `finish`, and not `start`."""
     stop: tuple[Step, ...] = ()
     """Steps of a graceful stop. Then processes get `stop_signal`, and SIGKILL at the deadline."""
+    stop_seconds: float | None = None
+    """The time limit of a planned stop, if the plan knows it better than the configuration does."""
+    stops_unready: bool = False
+    """The `stop` steps also end a start, since the stop signal would not reach the service."""
+    stops_last: Callable[[], bool] = _never
+    """Returns True if the tenure's end is to skip the `stop` steps. `after` then stops the service,
+    once all others are gone."""
     stop_signal: str = "TERM"
     """The name of the signal that asks the processes to end, without SIG."""
     stops_its_children: bool = False

@@ -190,6 +190,8 @@ def config_digests(config: Config) -> dict[str, str]:
             values[f"{prefix}on_failure is the default"] = service.on_failure is None
         compared = {**compared_stop_timeout(service), **kind_of(service).compared_as}
         values |= {prefix + key: value for key, value in compared.items()}
+        values[f"{prefix}start_timeout is its own"] = bool(service.own_start_seconds)
+        values[f"{prefix}stop_timeout is its own"] = bool(service.own_stop_seconds)
     digests = {key: _digest_of_setting(value) for key, value in values.items()}
     return digests | file_digests(config)
 

@@ -153,6 +153,7 @@ def kind_of(config: Supervisable) -> Kind:
             return Kind(
                 fences=fencing_status.of_unit,
                 guarded=partial(WorkerUnit if config.is_worker else UnitService, config),
+                before_start_seconds=config.own_start_seconds,
                 can_run=("units", _why_units_cannot_run),
             )
         case ComposeConfig():

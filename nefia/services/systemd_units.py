@@ -18,6 +18,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 import structlog
 import trio
@@ -41,7 +42,7 @@ from nefia.config.schema.systemd import DROP_IN_NAME, SCHEDULED_JOBS
 from nefia.config.units import ASK_SECONDS, Shown, parse_shown, words
 from nefia.config.units import DROP_INS as DROP_INS
 from nefia.guard.kinds.systemd import GATES, SYSTEM_PATH
-from nefia.services import unit_review, worker_units
+from nefia.services import toggles, unit_review, worker_units
 from nefia.services.unit_journal import JOURNALCTL
 from nefia.services.unit_review import REVIEWED, SCHEDULE, STARTED_BY, idle_timers
 
@@ -180,6 +181,13 @@ def write_gates(
     return unwanted.union(outdated)
 
 
+class Prepared(NamedTuple):
+    """What the guard has to know of a unit; see `Start`."""
+
+    triggers: tuple[str, ...]
+    is_oneshot: bool
+
+
 class Units:
     """Maintains the drop-ins of one daemon's units, and notices when a running unit ends.
 
@@ -216,6 +224,7 @@ class Units:
         a `daemon-reload` also applies the unfinished edits of all other units."""
         self._types: dict[str, str] = {}
         """The Type= of each unit, as systemd has last shown it."""
+        self._toggles = toggles.Toggles(systemctl, show)
         self._mistakes: list[Remark] = []
         self._reviewed: dict[str, Shown] = {}
         self._polls_since_review = 0
@@ -238,7 +247,7 @@ class Units:
         strays = [StrayUnitRuns(unit, error) for unit, error in self._unstoppable.items()]
         kept = [UnitStillGated(unit, enabled) for unit, enabled in self._kept.items()]
         changed = map(UnitFileChanged, self._changed)
-        return [*strays, *kept, *changed, *self._mistakes]
+        return [*strays, *kept, *changed, *self._mistakes, *self._toggles.remarks()]
 
     async def run(self, clock: NodeClock) -> None:
         """Keep the drop-ins and watch the units that run, until cancelled."""
@@ -253,7 +262,7 @@ class Units:
                 if error.message != logged:
                     _log.error("units_not_gated", error=error.message)
                 logged = error.message
-            is_busy = wanted or logged or self._kept or self._ungated
+            is_busy = wanted or logged or self._kept or self._ungated or toggles.marked()
             pause = POLL_SECONDS if is_busy else math.inf
             with clock.deadline_scope(clock.now() + pause):
                 await self._reconfigured.wait()
@@ -282,10 +291,15 @@ class Units:
                 self._reloaded_in_vain &= self._unread(wanted, shown)
             if shown is not None:
                 self._ungated = {unit for unit in self._ungated if _has_drop_in(shown[unit])}
+            with suppress(ServiceFailed):  # The next poll tries again.
+                await self._toggles.update(await self._own_toggles(), self._started())
         if shown is not None:
             self._changed = sorted(u for u in wanted if shown[u]["NeedDaemonReload"] == "yes")
             with suppress(ServiceFailed):
                 await self._review({unit: shown[unit] for unit in sorted(wanted)})
+
+    async def _own_toggles(self) -> set[str]:
+        return {unit for unit in toggles.marked() if not await self._other_owner(unit)}
 
     async def _review(self, listed: dict[str, Shown]) -> None:
         self._polls_since_review += 1
@@ -305,7 +319,8 @@ class Units:
         """
         watched = dict(self._watched)
         started_before = self._started()
-        units = {*wanted, *self._ungated, *watched.values()}
+        marked = toggles.marked()  # A dead guard may have left one that is no service any more.
+        units = {*wanted, *self._ungated, *watched.values(), *marked}
         try:
             shown = await _show_by_unit(units, *_POLLED)
         except ServiceFailed:
@@ -318,7 +333,7 @@ class Units:
             elif unit in self._workers() and worker_units.lingers_after_crash(shown[unit]):
                 with suppress(ServiceFailed):  # The next poll tries again.
                     await systemctl("kill", "--signal=SIGKILL", unit)
-        must_not_run = self._configured() - started_before - self._started()
+        must_not_run = (self._configured() | marked) - started_before - self._started()
         self._unstoppable = {
             unit: error
             for unit, error in self._unstoppable.items()
@@ -389,11 +404,8 @@ class Units:
         lingering = {unit for unit in shown if unit in left and _has_drop_in(shown[unit])}
         return lacking | lingering | worker_units.too_short(self._workers(), shown)
 
-    async def prepare(self, unit: str) -> tuple[str, ...]:
-        """Make sure that systemd has the unit, with its gate. Returns `Start.triggers`.
-
-        Raises ServiceFailed.
-        """
+    async def prepare(self, unit: str) -> Prepared:
+        """Make sure that systemd has the unit, with its gate. Raises ServiceFailed."""
         if owner := await self._other_owner(unit):
             raise ServiceFailed(
                 f"{unit} belongs to the nefia of {owner}; if that is no longer used, delete "
@@ -401,6 +413,7 @@ class Units:
             )
         names = (*_USABILITY, "Requires", "NeedDaemonReload")
         async with self._lock:  # `update` may be about to stop it, if a reload has just added it.
+            await self._toggles.before_start(unit)
             [shown] = await show([unit], *names)
         if shown["NeedDaemonReload"] == "yes":  # Otherwise it would start from its old file.
             await systemctl("daemon-reload")
@@ -413,7 +426,8 @@ class Units:
         if not _has_gate(shown):
             raise ServiceFailed(_no_gate(unit))
         triggers = await show(words(shown["TriggeredBy"]), "Id", "ActiveState")
-        return tuple(each["Id"] for each in triggers if each["ActiveState"] == "failed")
+        failed = tuple(each["Id"] for each in triggers if each["ActiveState"] == "failed")
+        return Prepared(failed, is_oneshot=shown["Type"] == "oneshot")
 
 
 async def _enabled_starters(unit: str, *, but: Collection[str]) -> tuple[str, ...]:

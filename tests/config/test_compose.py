@@ -13,7 +13,6 @@ from attrs import evolve
 from nefia.base.errors import InvalidConfiguration
 from nefia.config.compose import checks, command, engine, pushed
 from nefia.config.compose import project as projects
-from nefia.config.compose.advice import notes_on
 from nefia.config.compose.command import ProjectInvalid
 from nefia.config.compose.engine import DockerFailed
 from nefia.config.compose.project import (
@@ -26,6 +25,7 @@ from nefia.config.compose.project import (
     read_project,
     recent_project,
 )
+from nefia.config.compose.stop_time import notes_on
 from nefia.config.files import writing
 from nefia.config.files.changes import Change
 from nefia.config.files.sets import FileSet

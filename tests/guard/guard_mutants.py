@@ -93,8 +93,8 @@ MUTANTS = (
     Mutant(
         "a start that the tenure's end breaks off goes no further",
         "lifecycle",
-        "                service.steps.clear()\n            case Phase.RUNNING:\n",
-        "                pass\n            case Phase.RUNNING:\n",
+        "service.steps = deque(service.plan.stop if service.plan.stops_unready else ())",
+        "pass",
     ),
     Mutant(
         "a service is gone only when nothing is left of it",

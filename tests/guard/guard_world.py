@@ -481,7 +481,9 @@ class World:
 
     def start(self, name: str = "") -> None:
         name = name or self.random.choice(NAMES)
-        order = ServiceSpec(name, self.plan(name), {}, self.random.choice([0.1, 1.0]), STOP_TIMEOUT)
+        plan = self.plan(name)
+        start_timeout = self.random.choice([0.1, 1.0])
+        order = ServiceSpec(name, plan, {}, start_timeout, STOP_TIMEOUT, STOP_TIMEOUT)
         self.machine.start(self.now, self.ask(lambda error: None), order)
 
     def stop(self) -> None:

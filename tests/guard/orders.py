@@ -16,4 +16,7 @@ def said(machine: TenureMachine) -> list[FromGuard]:
 
 
 def order(name: str = "app", plan: Plan = APP) -> ServiceSpec:
-    return ServiceSpec(name, plan, {"NEFIA_ROLE": "leader"}, start_timeout=5.0, stop_timeout=5.0)
+    environment = {"NEFIA_ROLE": "leader"}
+    return ServiceSpec(
+        name, plan, environment, start_timeout=5.0, stop_timeout=5.0, clean_up_timeout=5.0
+    )

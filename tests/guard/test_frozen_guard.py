@@ -38,7 +38,7 @@ def test_when_the_timer_is_set() -> None:
 
     machine.connect(0.0)
     machine.begin(0.0, 1, term=1, lease_end=10.0, stop_budget=4.0)
-    machine.start(0.0, 2, ServiceSpec("app", Plan(), {}, 60, 60))
+    machine.start(0.0, 2, ServiceSpec("app", Plan(), {}, 60, 60, 60))
     assert timers() == [12.0]
     machine.renew(1.0, 11.0)
     assert timers() == [13.0]

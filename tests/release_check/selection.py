@@ -27,6 +27,7 @@ GATE = (
     "setup",
     "guest:short",
     "units:short",
+    "stops:short",
     "programs:short",
     "upgrades-busy",
     # Trials on real daemons, and samples of the long checks.

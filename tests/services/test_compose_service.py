@@ -13,7 +13,7 @@ from nefia.base.errors import ServiceFailed
 from nefia.config.compose import checks, engine
 from nefia.config.compose.command import ProjectInvalid
 from nefia.config.compose.engine import DockerFailed
-from nefia.config.compose.project import Part, Project, Volume
+from nefia.config.compose.project import Mount, Part, Project, Volume
 from nefia.config.schema.compose import ComposeConfig
 from nefia.config.schema.services import CommandConfig
 from nefia.guard.kinds.systemd import GatedSlice
@@ -23,6 +23,7 @@ from nefia.services.compose.containers import START_LABEL
 from nefia.services.compose.keeper import ProjectKeeper
 from nefia.services.guarded import compose_service, worker_project
 from nefia.services.guarded.compose_service import ComposeService, why_projects_cannot_run
+from nefia.services.guarded.failed_stops import FailedStops
 from nefia.services.interface import BatchEnded, Tenure
 from nefia.services.phases import OPERATOR_RESTARTS
 
@@ -70,6 +71,9 @@ class Machine:
         guard = SimpleNamespace(
             started={}, services={}, remains={}, ask=self.ask, send=id, projects=lambda: keeper
         )
+        guard.failed_stops = self.failed_stops = FailedStops(state_dir, TrioNodeClock())
+        guard.promotions = SimpleNamespace(stopped=id)
+        guard.forget = id
         self.service = ComposeService(SHOP, guard)
 
     async def start(self):
@@ -142,6 +146,17 @@ async def test_the_guard_gets_the_project_once_its_gate_is_written(machine, tmp_
     assert start.account is not None
     assert (tmp_path / SHOP.slice).exists()
     assert machine.daemon_reloads == 0
+
+
+@pytest.mark.parametrize(("killed", "faults"), [("db", ["stop_failed"]), ("web", [])])
+async def test_it_is_a_fault_if_a_stop_kills_a_container_with_a_volume(machine, killed, faults):
+    db = Part(image="app", volumes=(Mount("volume", "/data", "rows"),))
+    machine.project = evolve(PROJECT, parts=PARTS | {"db": db}, volumes={"rows": Volume("rows")})
+    machine.service.config = evolve(SHOP, accept_local_data=("rows",))
+    await machine.start()
+    machine.containers[killed] = KILLED
+    await machine.service.stop("a switchover")
+    assert [each.code() for each in machine.failed_stops.remarks()] == faults
 
 
 async def test_a_slice_that_systemd_had_loaded_without_its_gate_is_read_again(machine):

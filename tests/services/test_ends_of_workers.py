@@ -25,7 +25,7 @@ from nefia.services.guarded import compose_service
 from nefia.services.guarded.compose_service import ComposeService
 from nefia.services.guarded.external_service import UnitService
 from nefia.services.guarded.worker_service import WorkerCommand, WorkerUnit
-from nefia.services.interface import BatchEnded, Tenure
+from nefia.services.interface import BatchEnded, Interruptible, Tenure
 from tests.node.simulated import at_once
 
 pytestmark = pytest.mark.simulated
@@ -54,7 +54,8 @@ def guard(tmp_path, monkeypatch):
     guard.now = trio.current_time
     guard.sleep = trio.sleep
     guard.projects = lambda: keeper
-    guard.units = SimpleNamespace(prepare=AsyncMock(return_value=()), end_of=AsyncMock())
+    prepared = systemd_units.Prepared(triggers=(), is_oneshot=False)
+    guard.units = SimpleNamespace(prepare=AsyncMock(return_value=prepared), end_of=AsyncMock())
     return guard
 
 
@@ -166,7 +167,7 @@ async def test_only_a_workers_project_can_be_interrupted(project, guard):
     guard.services["shop"] = project
     project.interrupt("an operator does not wait")
     assert [type(each) for each in guard.sent] == [Fence]
-    assert type(kinds._project(evolve(SHOP, finishes_jobs=False), guard)) is ComposeService
+    assert not isinstance(kinds._project(evolve(SHOP, finishes_jobs=False), guard), Interruptible)
 
 
 async def test_a_project_does_not_start_beside_its_leftovers(guard, monkeypatch):

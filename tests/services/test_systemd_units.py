@@ -230,6 +230,6 @@ def test_only_nefia_ends_the_units_wait_at_a_shutdown(tmp_path: Path, state: str
     systemctl = tmp_path / "systemctl"
     systemctl.write_text(f'#!/bin/sh\n[ $# = 1 ] && echo {state} || echo "$*"\n')
     systemctl.chmod(0o700)
-    stop = systemd.plan_of(SystemdConfig(name="a", unit="a.service"), {}, ()).stop[-1]
+    stop = systemd.plan_of(SystemdConfig(name="a", unit="a.service"), {}, ()).stop[1]
     asked = subprocess.check_output(stop.argv, env={"PATH": f"{tmp_path}:/bin"}, text=True)
     assert asked.endswith(f"stop --job-mode={mode} a.service\n")

@@ -48,8 +48,12 @@ async def started(kind: type[ExternalService], config, *others) -> ExternalServi
     async def nothing(*arguments: object) -> tuple[()]:
         return ()
 
-    units = SimpleNamespace(prepare=nothing)
+    async def prepare(unit):
+        return systemd_units.Prepared(triggers=(), is_oneshot=False)
+
+    units = SimpleNamespace(prepare=prepare)
     guard = SimpleNamespace(started={}, services={}, ask=nothing, send=id, units=units)
+    guard.now = trio.current_time
     guard.configured = [config, *others]
     service = kind(config, guard)
     await service.start(Tenure("node-1", "cluster", 1, "a test"))

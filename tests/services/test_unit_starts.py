@@ -38,7 +38,7 @@ async def test_an_edited_unit_is_read_again_and_its_failed_triggers_are_named(sh
     shown["on_disk"] = {"TriggeredBy": "a.socket a.path"}
     shown["a.socket"] = {"Id": "a.socket", "ActiveState": "failed"}
     shown["a.path"] = {"Id": "a.path", "ActiveState": "active"}
-    assert await prepared(tmp_path) == ("a.socket",)
+    assert (await prepared(tmp_path)).triggers == ("a.socket",)
 
 
 async def test_a_masked_unit_does_not_start(shown, tmp_path):

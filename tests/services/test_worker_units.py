@@ -171,7 +171,7 @@ def test_the_main_process_gets_the_units_signal(tmp_path, main_pid, kill_signal,
         esac
     """)
     systemctl.chmod(0o755)
-    _, finish, _ = plan_of(worker(), {}, ()).stop
+    _, finish, *_ = plan_of(worker(), {}, ()).stop
 
     asked = subprocess.check_output(finish.argv, env={"PATH": f"{tmp_path}:/bin"}, text=True)
 

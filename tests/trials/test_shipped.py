@@ -45,17 +45,20 @@ LATE_SECONDS = 3.0
 SAMPLE_SECONDS = 0.05
 """A shorter overlap may go unseen."""
 SLEEPERS = {"command": b"sleep\x007001\x00", "unit": b"sleep\x007002\x00"}
-"""The command line of each service's process. Both ignore SIGTERM, so only force ends them."""
+"""The command line of each service's process. Both ignore SIGTERM, so only force ends them in
+the stop budget."""
 SERVICES = """\
   - name: command
     kind: command
     run: [sh, -c, "trap '' TERM; exec sleep 7001"]
     stop_timeout: 200ms
-  - {name: unit, kind: systemd, accept_local_data: [], unit: sleeper.service, stop_timeout: 200ms}
+  - {name: unit, kind: systemd, accept_local_data: [], unit: sleeper.service}
 """
 UNIT = """\
 [Service]
 ExecStart=sh -c 'trap "" TERM; exec sleep 7002'
+ExecStop=sh -c 'sleep 2; kill -9 $MAINPID'
+SuccessExitStatus=KILL
 """
 FETCH = """\
 import http.client, ssl, sys

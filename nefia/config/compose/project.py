@@ -214,6 +214,11 @@ class Project:
     def images(self) -> list[str]:
         return list(dict.fromkeys(map(self.image_of, self.parts)))
 
+    def may_store(self, part: str) -> bool:
+        """Return whether a part can write anything that outlasts its container."""
+        mounts = self.parts[part].volumes
+        return any(each.type in ("bind", "volume") and not each.read_only for each in mounts)
+
     def may_exit(self, part: str) -> bool:
         """Return whether another part waits for this one to complete, as for a migration."""
         waits = (each.depends_on.get(part) for each in self.parts.values())

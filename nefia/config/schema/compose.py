@@ -1,10 +1,10 @@
 """The keys of `kind: compose`: a Docker Compose project that only the leader runs."""
 
 import os
-from collections.abc import Iterable, Iterator
-from typing import Any
+from collections.abc import Container, Iterable, Iterator
+from typing import Any, Self
 
-from attrs import field, frozen
+from attrs import evolve, field, frozen
 
 from nefia.config.schema.data import MAX_PLACES, WithData, data_key, shared_data_key
 from nefia.config.schema.grants import keys_key, queues_key
@@ -12,6 +12,7 @@ from nefia.config.schema.keys import BOOLEAN, TEXT, Kind, Texts, described, dura
 from nefia.config.schema.service_base import (
     COPIED_PATH,
     LONGEST,
+    LONGEST_SECONDS,
     SHORTEST,
     finishes_jobs_key,
     kind_of,
@@ -105,12 +106,16 @@ class ComposeConfig(WithData):
     stop_timeout: float = setting(
         duration(SHORTEST, LONGEST),
         "1m",
-        "How long all containers together may take to stop, before the rest are killed. With "
+        "How long all containers together may take to stop, before the rest are killed. Without "
+        "the key, they have more if their `stop_grace_period`s need it, up to 10m. With "
         "`finishes_jobs`, the default is 10m.",
     )
     finishes_jobs: bool = finishes_jobs_key()
     queues: tuple[str, ...] = queues_key()
     keys: tuple[str, ...] = keys_key()
+
+    def with_own_limits(self, written: Container[str]) -> Self:
+        return evolve(self, own_stop_seconds=0.0 if "stop_timeout" in written else LONGEST_SECONDS)
 
     @property
     def is_worker(self) -> bool:

@@ -1,13 +1,14 @@
 """The keys that every kind of service has."""
 
 import re
+from collections.abc import Container
 from pathlib import PurePath
 from typing import ClassVar, NamedTuple, Self
 lazy from urllib.parse import urlsplit
 
 from attrs import field, frozen
 
-from nefia.base.text import InvalidValue, is_printable
+from nefia.base.text import InvalidValue, is_printable, parse_duration
 from nefia.config.schema.keys import (
     BOOLEAN,
     DIAL_ADDRESS,
@@ -86,6 +87,7 @@ def _env_file(raw: Scalar) -> str:
 
 _TCP = optional(DIAL_ADDRESS, absent=None)
 _URL = optional(Kind("URL", _url), absent=None)
+LONGEST_SECONDS = parse_duration(LONGEST)
 _STOP = duration(SHORTEST, LONGEST)
 ARGUMENTS = Texts(TEXT, MAX_ARGUMENTS)
 ABSOLUTE_PATH = Kind("absolute path", _absolute_path)
@@ -122,6 +124,11 @@ class ServiceBase:
 
     has_workers_timeout: bool = field(default=False, eq=False, repr=False)
     """It is a worker that names no `stop_timeout` (`queue_worker.with_workers_timeout`)."""
+    own_start_seconds: float = field(default=0.0, repr=False)
+    """How long nefia waits for a start that systemd limits itself. `start_timeout` begins after it.
+    This and `own_stop_seconds` are no keys; see `with_own_limits`."""
+    own_stop_seconds: float = field(default=0.0, repr=False)
+    """How long nefia waits for a stop that systemd or Compose limits itself."""
 
     name: str = field(
         metadata=described(name_of("a service"), None, "The service's name, unique in this file.")
@@ -271,6 +278,14 @@ class ServiceBase:
         "two nodes at once.",
     )
 
+    def with_own_limits(self, written: Container[str]) -> Self:
+        """Leave the time limits that are not among the `written` keys to whoever runs the service.
+
+        A unit or a Compose file says how long its database may take to save, and systemd or Compose
+        enforces that. A shorter default of nefia's would kill the database in each switchover.
+        """
+        return self
+
     @property
     def has_check(self) -> bool:
         return bool(self.check or self.check_tcp or self.check_http)
@@ -324,6 +339,11 @@ class ServiceBase:
     def may_declare_data(self) -> bool:
         """Whether its kind has the keys for data."""
         return False
+
+    @property
+    def may_store(self) -> bool:
+        """Whether it may lose something if it is killed while it stops."""
+        return bool(self.declared.places)
 
     @property
     def declared(self) -> Declared:

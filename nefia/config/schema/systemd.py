@@ -1,14 +1,22 @@
 """The keys of `kind: systemd`: a systemd unit that only the leader runs."""
 
 import re
+from collections.abc import Container
+from typing import Self
 
-from attrs import field, frozen
+from attrs import evolve, field, frozen
 
 from nefia.base.text import InvalidValue
 from nefia.config.schema.data import WithData
 from nefia.config.schema.grants import keys_key, queues_key
-from nefia.config.schema.keys import BOOLEAN, Kind, Scalar, described, shown
-from nefia.config.schema.service_base import finishes_jobs_key, kind_of
+from nefia.config.schema.keys import BOOLEAN, Kind, Scalar, described, duration, setting, shown
+from nefia.config.schema.service_base import (
+    LONGEST,
+    LONGEST_SECONDS,
+    SHORTEST,
+    finishes_jobs_key,
+    kind_of,
+)
 
 DROP_IN_NAME = "zz-nefia.conf"
 """Drop-ins apply in the order of their names, and a later one could reset ExecCondition=."""
@@ -19,7 +27,7 @@ MAX_UNIT_CHARACTERS = 200
 # systemd.unit(5), "Description".
 _NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9:_.\\-]*(@[A-Za-z0-9:_.\\-]+)?")
 _OTHER_TYPES = re.compile(r".*\.(socket|target|path|mount|automount|swap|device|slice|scope)")
-_OWN = re.compile(r"nefia(-guard|-fence-.*)?\.service")
+_OWN = re.compile(r"nefia(-guard|-fence-.*|-stop-again-.*)?\.service")
 
 
 def full_unit_name(unit: str) -> str:
@@ -69,9 +77,36 @@ class SystemdConfig(WithData):
             "failover needs.",
         ),
     )
+    start_timeout: float = setting(
+        duration(SHORTEST, LONGEST),
+        "10s",
+        "The start has failed if the unit is not ready after this long. Without the key, "
+        "`systemctl start` first has [the unit's own time](../guides/systemd-units.md"
+        "#slow-starts-and-stops), up to 10m, and the default is for the health check.",
+    )
+    stop_timeout: float = setting(
+        duration(SHORTEST, LONGEST),
+        "10s",
+        "How long a planned stop may take before the remaining processes are killed. Without the "
+        "key, `systemctl stop` has the unit's own time, up to 10m. With `finishes_jobs`, the "
+        "default is 10m.",
+    )
     finishes_jobs: bool = finishes_jobs_key()
     queues: tuple[str, ...] = queues_key()
     keys: tuple[str, ...] = keys_key()
+
+    def with_own_limits(self, written: Container[str]) -> Self:
+        # systemd's limits are not copied, since each applies to several phases in turn, and a
+        # program such as MariaDB extends them while it works.
+        return evolve(
+            self,
+            own_start_seconds=0.0 if "start_timeout" in written else LONGEST_SECONDS,
+            own_stop_seconds=0.0 if "stop_timeout" in written else LONGEST_SECONDS,
+        )
+
+    @property
+    def may_store(self) -> bool:
+        return True  # Nothing confines it to what it declares.
 
     @property
     def is_worker(self) -> bool:

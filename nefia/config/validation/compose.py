@@ -10,7 +10,7 @@ from nefia.config.schema.top_level import Config
 from nefia.config.validation.data import no_data_key
 from nefia.config.validation.findings import Finding, services_of_kind
 lazy from nefia.config.compose import builds, named_files
-lazy from nefia.config.compose.advice import notes_on
+lazy from nefia.config.compose.stop_time import notes_on
 lazy from nefia.config.compose.checks import image_digests, namesakes, obstacles_of
 lazy from nefia.config.compose.command import ProjectInvalid
 lazy from nefia.config.compose.local_data import directory_of, likely_places

@@ -49,11 +49,11 @@ def plan_of(config: ComposeConfig, project: ProjectFacts) -> Plan:
             # `down` would lose the anonymous volumes.
             Run(
                 (*TWICE, *compose, "stop", *patience),
-                may_fail=True,
                 what="docker compose stop",
                 exit_seconds=EXIT_SECONDS,
             ),
         ),
+        stop_seconds=project.stop_seconds,
         environment=project.variables,
         secrets=project.secrets,
     )

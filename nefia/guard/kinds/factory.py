@@ -77,6 +77,7 @@ def kind_of(config: ServiceConfig) -> GuardKind:
                     config,
                     start.environment | _told_to_worker(config) | dict(config.env),
                     start.triggers,
+                    is_oneshot=start.is_oneshot,
                 ),
                 removal=lambda: systemd.removal_of(config.unit),
                 commands_get_env=False,

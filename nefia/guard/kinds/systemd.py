@@ -10,6 +10,12 @@ The unit's processes belong to systemd, so four mechanisms tie them to the guard
   when the guard dies, and ends a start that passed the gate just before it closed.
 * A stuck guard keeps its lock. Its watchdog and its daemon then close the gate, kill the unit's
   cgroup, and end the fence unit.
+
+A oneshot unit whose start leaves no process is a **toggle**, such as one that mounts a volume. A
+kill ends nothing of it. Only its ExecStop= does, and `umount` fails while a database still has its
+files open. So when a tenure ends, neither the guard nor the fence unit stops a toggle at once. The
+clean-up does, after all other services are gone. If that stop fails, the daemon repeats it
+(`services.toggles`).
 """
 
 import fcntl
@@ -21,7 +27,10 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from attrs import evolve
+
 from nefia.base.protection import OOM_SCORE
+from nefia.config.queue_worker import planned_stop_seconds
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.guard.plan import Do, Plan, Run
 from nefia.linux import cgroups
@@ -32,6 +41,9 @@ GATES = Path("/run/nefia-units")
 could start the unit."""
 SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 """The PATH of the commands that systemd runs for nefia."""
+TOGGLE_SUFFIX = ".toggle"
+"""`GATES` has a file with this suffix from the start of a toggle until its stop has succeeded. It
+holds the unit's variables, and the daemon removes it."""
 
 _GATE_PATTERNS = ("*.service", "*.service.closed", "*.slice", "*.slice.closed")
 
@@ -45,24 +57,39 @@ def own_unit() -> str:
     return ""
 
 
-def plan_of(config: SystemdConfig, environment: Mapping[str, str], triggers: Sequence[str]) -> Plan:
-    """Return a unit's plan. `environment` is for its processes; for `triggers`, see `Start`."""
+def plan_of(
+    config: SystemdConfig,
+    environment: Mapping[str, str],
+    triggers: Sequence[str],
+    *,
+    is_oneshot: bool = False,
+) -> Plan:
+    """Return a unit's plan. `environment` is for its processes; for the rest, see `Start`."""
     unit = _Unit(config.unit)
+    start = _systemctl("start", *triggers, unit.name)
+    late_stop_seconds = planned_stop_seconds(config) if is_oneshot else None
     return Plan(
         start=(
             Do(f"open the start gate of {unit.name}", lambda: unit.open_gate(environment)),
-            _fence_unit(unit, keeps_loaded=config.is_worker),
+            # The mark comes first, since a start that is killed may have done its work.
+            Do(f"mark {unit.name}", lambda: unit.mark_as_toggle(is_oneshot)),
+            _fence_unit(unit, keeps_loaded=config.is_worker, spares_toggle=is_oneshot),
             # Starts that the gate has refused count towards the start limit too.
             _systemctl("reset-failed", unit.name, *triggers, may_fail=True),
-            _systemctl("start", *triggers, unit.name),
+            evolve(start, seconds=config.own_start_seconds or None),
+            Do(f"look at {unit.name}", unit.unmark_if_it_has_processes),
         ),
         stop=(
             Do(f"close the start gate of {unit.name}", unit.close_gate),
             *([_finish_jobs(unit)] if config.is_worker else []),
             _stop(unit),
+            _judge_stop(unit),
+            Do(f"stop {unit.name}", unit.require_no_processes),
         ),
+        stops_unready=True,
+        stops_last=lambda: unit.is_toggle,
         fence=unit.fence,
-        after=(*_removal(unit), _systemctl("reset-failed", unit.name, may_fail=True)),
+        after=(*_removal(unit, late_stop_seconds), _forget_failure(unit)),
         is_present=unit.is_present,
     )
 
@@ -129,13 +156,13 @@ def end_fence_units(names: Collection[str]) -> None:
     os.waitpid(os.posix_spawnp(argv[0], argv, {}, file_actions=quiet, setsigmask=()), 0)
 
 
-def _removal(unit: _Unit) -> tuple[Run, Run, Do]:
+def _removal(unit: _Unit, seconds: float | None = None) -> tuple[Run, Run, Do]:
     """Stop both units. systemctl returns when they are inactive, so no job is left pending."""
     return (
         # If the guard is about to stop too, the fence unit would wait for that, and the switchover
         # that has to come first would wait for the fence unit.
         _systemctl("stop", "--job-mode=ignore-dependencies", unit.fence_unit, may_fail=True),
-        _stop(unit, may_fail=True),
+        evolve(_stop(unit, may_fail=True), seconds=seconds),
         Do(f"remove the files of {unit.name}", unit.remove_files),
     )
 
@@ -156,6 +183,27 @@ def _stop(unit: _Unit, *, may_fail: bool = False) -> Run:
         exec systemctl --no-ask-password stop --job-mode="$mode" "$0"
     """
     return _run(("sh", "-c", script, unit.name), f"systemctl stop {unit.name}", may_fail=may_fail)
+
+
+def _judge_stop(unit: _Unit) -> Run:
+    """`systemctl stop` succeeds even if the unit's stop has failed, or if systemd has killed it."""
+    script = """
+        eval "$(systemctl show --property=ActiveState,Result "$0")"
+        [ "$ActiveState" = failed ] && [ ! -e "$1" ] || exit 0
+        case $Result in
+            timeout) echo "systemd has killed it after its TimeoutStopSec=" ;;
+            *) echo "systemd's result is $Result" ;;
+        esac
+        exit 1
+    """
+    return Run(("sh", "-c", script, unit.name, str(unit.toggle_file)), what=f"stop {unit.name}")
+
+
+def _forget_failure(unit: _Unit) -> Run:
+    """A toggle stays failed, by which the daemon knows that it has to repeat the stop."""
+    script = '[ -e "$1" ] || exec systemctl --no-ask-password reset-failed "$0"'
+    argv = ("sh", "-c", script, unit.name, str(unit.toggle_file))
+    return _run(argv, f"systemctl reset-failed {unit.name}", may_fail=True)
 
 
 def _run(argv: tuple[str, ...], what: str, *, may_fail: bool) -> Run:
@@ -187,13 +235,20 @@ def _finish_jobs(unit: _Unit) -> Run:
     return Run(("sh", "-c", script, unit.name), may_fail=True, what=f"let {unit.name} finish")
 
 
-def _fence_unit(unit: _Unit, *, keeps_loaded: bool = False, after: Sequence[str] = ()) -> Run:
+def _fence_unit(
+    unit: _Unit,
+    *,
+    keeps_loaded: bool = False,
+    spares_toggle: bool = False,
+    after: Sequence[str] = (),
+) -> Run:
     """Start the fence unit. Its ExecStopPost= works even if its waiting process is frozen.
 
     systemd forgets how an inactive unit has ended, unless another unit refers to it. With
     `keeps_loaded` the fence unit does, by a dependency that has no other effect.
     """
     name = unit.name.replace("\\", "\\\\")
+    stop = f"sh {GATES}/{name}.stop" if spares_toggle else f"systemctl stop --no-block {name}"
     properties = [
         f"Description=nefia, kills {unit.name} when the lease ends",
         "DefaultDependencies=no",  # At a shutdown, the switchover comes first.
@@ -205,7 +260,7 @@ def _fence_unit(unit: _Unit, *, keeps_loaded: bool = False, after: Sequence[str]
         f"Environment=PATH={SYSTEM_PATH}",
         # The script comes first: on a busy machine each systemctl takes much of the stop budget.
         f"ExecStopPost=-sh {GATES}/{name}.kill",
-        f"ExecStopPost=-systemctl stop --no-block {name}",
+        f"ExecStopPost=-{stop}",
         f"ExecStopPost=-systemctl kill --signal=SIGKILL {name}",
     ]
     properties += [f"After={each}" for each in after]
@@ -233,6 +288,16 @@ def _kill_script(unit: _Unit) -> str:
     )
 
 
+def _stop_script(unit: _Unit) -> str:
+    """Return a script that stops a oneshot unit, unless it is a toggle whose start is over."""
+    name = shlex.quote(unit.name)
+    return f"""if [ -e {shlex.quote(str(unit.toggle_file))} ]; then
+            [ "$(systemctl show --property=SubState --value {name})" != exited ] || exit 0
+        fi
+        exec systemctl stop --no-block {name}
+    """
+
+
 class _Unit:
     """The files in `GATES` and the cgroup of one unit."""
 
@@ -243,6 +308,9 @@ class _Unit:
         self.kill_script = GATES / f"{name}.kill"
         self._closed_gate = GATES / f"{name}.closed"
         self.settings_file = GATES / f"{name}.env"
+        self.toggle_file = GATES / f"{name}{TOGGLE_SUFFIX}"
+        self.is_toggle = False
+        self._stop_script = GATES / f"{name}.stop"
         self._lock: int | None = None
         self._cgroup: Path | None = None
 
@@ -264,6 +332,24 @@ class _Unit:
         os.write(self._lock, b"%d" % os.getpid())  # See `units_of`.
         fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         unnamed.replace(self.gate)
+
+    def mark_as_toggle(self, is_toggle: bool) -> None:
+        self.is_toggle = is_toggle
+        if is_toggle:
+            self.toggle_file.write_bytes(self.settings_file.read_bytes())
+            self._stop_script.write_text(_stop_script(self))
+        else:
+            self.toggle_file.unlink(missing_ok=True)
+
+    def unmark_if_it_has_processes(self) -> None:
+        """Its ExecStop= is then what ends them gracefully, and must run before they are killed."""
+        if self.is_toggle and self.is_present():
+            self.mark_as_toggle(False)
+
+    def require_no_processes(self) -> None:
+        """systemd leaves some running with KillMode=process or none."""
+        if self.is_present():
+            raise OSError("systemd has left some of its processes running, which were killed")
 
     def close_gate(self) -> None:
         """Refuse new starts. The lock stays, so that the fence unit allows a graceful stop."""
@@ -291,7 +377,8 @@ class _Unit:
         return group is not None and cgroups.is_populated(group)
 
     def remove_files(self) -> None:
-        for path in (self.gate, self._closed_gate, self.settings_file, self.kill_script):
+        scripts = (self.kill_script, self._stop_script)
+        for path in (self.gate, self._closed_gate, self.settings_file, *scripts):
             path.unlink(missing_ok=True)
 
     def _find_cgroup(self) -> Path | None:

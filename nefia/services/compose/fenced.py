@@ -10,6 +10,7 @@ import msgspec
 
 from nefia.base.text import format_duration
 from nefia.config.compose.project import Project
+from nefia.config.compose.stop_time import stop_seconds
 from nefia.config.queue_worker import planned_stop_seconds
 from nefia.config.schema.compose import ComposeConfig
 from nefia.guard import CLUSTER_ID, NODE_ID, OWN_WORKER_SOCKET, SOCKET, STOP_TIMEOUT, TERM
@@ -49,7 +50,8 @@ def facts_of(
             part["stop_grace_period"] = f"{math.ceil(service.stop_timeout)}s"
         parts[name] = part
     file = zlib.compress(_as_yaml(project.model | {"services": parts}))
-    return ProjectFacts(project.name, file, project.variables, tuple(project.secrets))
+    seconds = stop_seconds(service, project)
+    return ProjectFacts(project.name, file, project.variables, tuple(project.secrets), seconds)
 
 
 def _merge(part: dict[str, Any], key: str, added: Mapping[str, str]) -> None:

@@ -72,6 +72,7 @@ from nefia.services.guard_client.connection import (
 from nefia.services.guard_client.fallback_fencing import fence_without_guard, may_be_stuck
 from nefia.services.guard_client.state import GuardState, Phase
 from nefia.services.guarded.external_service import ExternalService
+from nefia.services.guarded.failed_stops import FailedStops
 from nefia.services.guarded.promotions import Promotions
 from nefia.services.interface import Remains
 from nefia.services.kinds import kind_of
@@ -138,6 +139,7 @@ class GuardClient:
         self.started: dict[str, ServiceConfig] = {}
         """The services that the guard was asked to run and that may not be gone, by name."""
         self.promotions = Promotions(state_dir, clock)
+        self.failed_stops = FailedStops(state_dir, clock)
         self._is_fenced = True
         """False from the beginning of a tenure until the guard sends `Fenced`."""
         self._has_replaced_guard = False
@@ -226,7 +228,8 @@ class GuardClient:
 
     def remarks(self) -> list[Remark]:
         of_projects = self._projects.remarks() if self._projects else []
-        return [*self.promotions.remarks(), *self.units.remarks(), *of_projects]
+        of_stops = self.failed_stops.remarks()
+        return [*self.promotions.remarks(), *self.units.remarks(), *of_projects, *of_stops]
 
     def configure(self, services: Sequence[ServiceConfig]) -> None:
         """Set the configured services. The guard removes their leftovers once nothing runs."""
@@ -463,8 +466,9 @@ class GuardClient:
             case Failed(name, detail):
                 if service := self.services.get(name):
                     service.has_failed(detail)
-            case Gone(name, is_cleaned_up, error):
+            case Gone(name, is_cleaned_up, error, stop_error):
                 self.promotions.clean_up_ended(name, error)
+                self._handle_stop_error(name, stop_error)
                 self._handle_gone(name, is_cleaned_up)
             case Ending():
                 self._handle_ending(message)
@@ -499,6 +503,10 @@ class GuardClient:
             for name in {*self.remains, *self._inherited}.difference(kept):
                 self.forget(name)
             self._state.over()
+
+    def _handle_stop_error(self, name: str, error: str) -> None:
+        if error and (service := self.services.get(name)):
+            service.stop_has_failed(self._masked(error))
 
     def _handle_gone(self, name: str, is_cleaned_up: bool) -> None:
         if is_cleaned_up:
@@ -572,6 +580,7 @@ async def open_guard(
         nursery.start_soon(client.run)
         nursery.start_soon(client.doubt_inherited)
         nursery.start_soon(client.promotions.run)
+        nursery.start_soon(client.failed_stops.run)
         nursery.start_soon(client.units.run, clock)
         nursery.start_soon(client.keep_projects)
         yield client

@@ -12,6 +12,7 @@ from nefia.base.clock import sleep
 from nefia.base.errors import ServiceFailed
 from nefia.base.mask import Mask
 from nefia.base.program_output import MAX_OUTPUT_BYTES, cause_of_failure
+from nefia.base.text import listed
 from nefia.config import ServiceConfig
 from nefia.config.compose import checks, engine
 from nefia.config.compose.command import ProjectInvalid
@@ -41,6 +42,8 @@ READY_POLL_SECONDS = 0.1
 LAST_LINES = 20
 DIAGNOSIS_SECONDS = 0.8
 """How long Docker gets to say what a container has printed, once the service has failed."""
+VERDICT_SECONDS = 5.0
+"""How long Docker gets to say how the containers have ended in a planned stop."""
 KILLED = 137
 """The exit code of a container that was killed, by the guard's fence or for lack of memory."""
 
@@ -117,7 +120,19 @@ class ComposeService(ExternalService[ComposeConfig]):
             nursery.cancel_scope.cancel()
         if lasting is None:
             return ServiceFailed(await self._why_compose_ended())
+        self._has_started = False  # Its containers may have been killed before any stop.
         return ServiceFailed(await self._explained(lasting))
+
+    async def stop(self, reason: str) -> None:
+        """`docker compose stop` succeeds even if it kills a container after its grace period."""
+        await super().stop(reason)
+        if not self._must_stop_cleanly:
+            return
+        clock = self._keeper.clock
+        with suppress(DockerFailed), clock.deadline_scope(clock.now() + VERDICT_SECONDS):
+            killed = [each for each in await self._containers() if each.exit_code == KILLED]
+            if names := [each.name for each in killed if self._project.may_store(each.part)]:
+                self.stop_has_failed(f"{listed(names)} had to be killed")
 
     async def _lasting_trouble(self) -> Trouble:
         """Wait until a container stays down or unhealthy. They may work while Docker is silent."""

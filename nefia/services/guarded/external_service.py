@@ -42,6 +42,7 @@ from nefia.linux.netlink import NETLINK_ROUTE, Netlink
 from nefia.node.settings import script_digests
 from nefia.services import systemd_units
 from nefia.services.former_variables import mask_of
+from nefia.services.guarded.failed_stops import FailedStops
 from nefia.services.guarded.hook_script import build_hook_script
 from nefia.services.guarded.promotions import Promotions
 from nefia.services.interface import Remains, Tenure
@@ -65,6 +66,7 @@ class GuardLink(Protocol):
     started: dict[str, ServiceConfig]
     remains: dict[str, Remains]
     promotions: Promotions
+    failed_stops: FailedStops
 
     @property
     def configured(self) -> Sequence[ServiceConfig]: ...
@@ -101,8 +103,11 @@ class ExternalService[C: ServiceConfig]:
         self._reads = trio.CapacityLimiter(MAX_READS)
         self._failed = trio.Event()
         self._failure = ""
+        self._has_started = False
+        """Its last start has succeeded."""
 
     async def start(self, tenure: Tenure) -> None:
+        self._has_started = False
         self.detail = ServiceDetail()
         self._failed = trio.Event()
         try:
@@ -116,6 +121,7 @@ class ExternalService[C: ServiceConfig]:
             error = failure.message
         if error:
             raise ServiceFailed(f"{self.config.name} did not start: {error}")
+        self._has_started = True
         self._guard.send(Ask(self.config.name))
 
     async def _start_message(self, tenure: Tenure, config: ServiceConfig) -> Start:
@@ -226,10 +232,22 @@ class ExternalService[C: ServiceConfig]:
     async def stop(self, reason: str) -> None:
         if reason in (OPERATOR_RESTARTS, OPERATOR_STOPS):
             self._intended = None
+        if self._must_stop_cleanly:
+            self._guard.failed_stops.forget(self.config.name)
         try:
             await self._stop(reason)
         except GuardLost:
             await self._guard.over()  # The lost guard stops it unasked, or the next guard does.
+
+    @property
+    def _must_stop_cleanly(self) -> bool:
+        """A service that has failed is reported for that, and a worker for its interrupted jobs."""
+        is_sound = self._has_started and not self._failed.is_set()
+        return is_sound and self.config.may_store and not self.config.is_worker
+
+    def stop_has_failed(self, error: str) -> None:
+        if self._must_stop_cleanly:
+            self._guard.failed_stops.add(self.config.name, error)
 
     async def _stop(self, reason: str) -> str:
         """Return "" once nothing is left of the service, or the refusal. Raises GuardLost."""
@@ -413,13 +431,14 @@ class UnitService(ExternalService[SystemdConfig]):
 
     async def _start(self, start: Start) -> str:
         self._is_outdated = False
-        triggers = await self._guard.units.prepare(self.config.unit)
-        error = await super()._start(replace(start, triggers=triggers))
+        began = self._guard.now()
+        triggers, is_oneshot = await self._guard.units.prepare(self.config.unit)
+        error = await super()._start(replace(start, triggers=triggers, is_oneshot=is_oneshot))
         # systemctl reports success for a start that a condition has skipped.
         error = error or (await systemd_units.why_ended(self.config.unit))[0]
         # systemctl's own message only points to the journal.
         unit = self.config.unit
-        seconds = self.config.start_timeout
+        seconds = self._guard.now() - began + 1
         if not error:
             return ""
         mask = await self._read(mask_of, self._guard.state_dir, self.config)

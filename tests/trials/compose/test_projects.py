@@ -113,8 +113,7 @@ def test_what_only_one_machine_has_is_named_before_any_failover(site):
     )
     assert "uses GREETING without a value" in first.type("nefia config check", fails=True)
     first.write("srv/site/.env", "GREETING=\n")
-    notes = first.type("nefia config check")
-    assert "may take 1m30s to stop" in notes
+    assert "are killed after" not in first.type("nefia config check")  # It gets its 90 s.
     refusal = first.type(PUSH, fails=True)
     assert "site mounts /srv/site/www, which this machine lacks" in refusal
     assert "/srv/site/token" not in refusal.partition("error:")[2]  # The push copies a secret.
