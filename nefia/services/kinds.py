@@ -160,7 +160,7 @@ def kind_of(config: Supervisable) -> Kind:
             return Kind(
                 fences=fencing_status.of_unit,
                 guarded=partial(_project, config),
-                slow_module="nefia.services.guarded.worker_project",
+                slow_module="nefia.services.guarded.batch_project",
                 can_run=("docker", _why_projects_cannot_run),
                 has_containers=True,
             )
@@ -191,10 +191,9 @@ def _reactor(config: ReactorConfig, parts: Parts) -> Service:
 
 
 def _project(config: ComposeConfig, guard: GuardLink) -> ExternalService[Any]:
-    from nefia.services.guarded.compose_service import ComposeService
-    from nefia.services.guarded.worker_project import WorkerProject
+    from nefia.services.guarded.batch_project import BatchProject, WorkerProject
 
-    return WorkerProject(config, guard) if config.is_worker else ComposeService(config, guard)
+    return WorkerProject(config, guard) if config.is_worker else BatchProject(config, guard)
 
 
 async def _why_projects_cannot_run(services: Sequence[ServiceConfig]) -> str:

@@ -6,7 +6,7 @@ import pytest
 
 from nefia.config.compose import engine
 from nefia.services.compose.containers import Container
-from nefia.services.guarded.worker_project import _has_worked
+from nefia.services.guarded.batch_project import _has_worked
 from nefia.services.worker_units import LAST_RUN, has_ended_batch
 
 EXITED = "1"

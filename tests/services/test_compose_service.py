@@ -10,7 +10,7 @@ from attrs import evolve
 
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import ServiceFailed
-from nefia.config.compose import checks, engine
+from nefia.config.compose import checks, engine, resolved
 from nefia.config.compose.command import ProjectInvalid
 from nefia.config.compose.engine import DockerFailed
 from nefia.config.compose.project import Mount, Part, Project, Volume
@@ -21,10 +21,11 @@ from nefia.services import systemd_units
 from nefia.services.compose import gates
 from nefia.services.compose.containers import START_LABEL
 from nefia.services.compose.keeper import ProjectKeeper
-from nefia.services.guarded import compose_service, worker_project
+from nefia.services.guarded import batch_project, compose_service
 from nefia.services.guarded.compose_service import ComposeService, why_projects_cannot_run
 from nefia.services.guarded.failed_stops import FailedStops
 from nefia.services.interface import BatchEnded, Tenure
+from nefia.services.kinds import kind_of
 from nefia.services.phases import OPERATOR_RESTARTS
 
 SHOP = ComposeConfig(
@@ -74,6 +75,7 @@ class Machine:
         guard.failed_stops = self.failed_stops = FailedStops(state_dir, TrioNodeClock())
         guard.promotions = SimpleNamespace(stopped=id)
         guard.forget = id
+        guard.state_dir = state_dir
         self.service = ComposeService(SHOP, guard)
 
     async def start(self):
@@ -131,6 +133,7 @@ def machine(monkeypatch, tmp_path):
     monkeypatch.setattr(compose_service, "read_project", made.read_project)
     monkeypatch.setattr(checks, "recent_project", made.read_project)
     monkeypatch.setattr(checks, "read_project", made.read_project)
+    monkeypatch.setattr(resolved, "why_misread", lambda service, project: ())
     for module in (systemd_units, gates):
         monkeypatch.setattr(module, "DROP_INS", tmp_path)
     engine._info.cache_clear()
@@ -416,12 +419,53 @@ async def test_if_docker_is_slow_the_cause_comes_from_compose(machine, autojump_
 async def test_a_batch_has_ended_if_compose_misses_dockers_restart(
     machine, monkeypatch, code, is_batch
 ):
-    monkeypatch.setattr(worker_project, "_has_worked", lambda container: True)
+    monkeypatch.setattr(batch_project, "_has_worked", lambda container: True)
     machine.project = evolve(PROJECT, parts={"web": PARTS["web"]})
     machine.containers = {"web": RUNNING}
-    machine.service = worker_project.WorkerProject(SHOP, machine.service._guard)
+    worker = evolve(SHOP, finishes_jobs=True)
+    machine.service = batch_project.WorkerProject(worker, machine.service._guard)
     await machine.start()
 
     machine.service.has_failed(f"exit code 0: web exited with code {code}")
+
+    assert isinstance(await machine.service.failed(), BatchEnded) == is_batch
+
+
+@pytest.mark.parametrize(
+    ("restart", "code", "has_worked", "stays"),
+    [
+        ("always", 0, True, True),
+        ("unless-stopped", 0, True, True),
+        ("always", 1, True, False),
+        ("always", 0, False, False),
+    ],
+)
+async def test_a_restart_policy_is_enough_for_batches(
+    machine, monkeypatch, autojump_clock, restart, code, has_worked, stays
+):
+    monkeypatch.setattr(batch_project, "_has_worked", lambda container: has_worked)
+    machine.project = evolve(PROJECT, parts=PARTS | {"web": Part(image="app", restart=restart)})
+    machine.service = kind_of(SHOP).guarded(machine.service._guard)
+    await machine.start()
+
+    machine.containers["web"] = "restarting", f"Restarting ({code}) 1 second ago"
+    with trio.move_on_after(600) as watch:
+        await machine.service.failed()
+
+    assert watch.cancelled_caught == stays
+
+
+@pytest.mark.parametrize(("restart", "is_batch"), [("always", True), ("on-failure", False)])
+async def test_the_only_container_ends_a_batch_only_by_its_policy(
+    machine, monkeypatch, restart, is_batch
+):
+    monkeypatch.setattr(batch_project, "_has_worked", lambda container: True)
+    machine.project = evolve(PROJECT, parts={"web": Part(image="app", restart=restart)})
+    machine.containers = {"web": RUNNING}
+    machine.service = kind_of(SHOP).guarded(machine.service._guard)
+    await machine.start()
+
+    machine.containers["web"] = "exited", "Exited (0) 1 second ago"
+    machine.service.has_failed("exit code 0: web exited with code 0")
 
     assert isinstance(await machine.service.failed(), BatchEnded) == is_batch

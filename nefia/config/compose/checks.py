@@ -15,7 +15,7 @@ import msgspec
 from attrs import evolve, frozen
 
 from nefia.base.text import format_size, listed
-from nefia.config.compose import engine, health, keys, local_data
+from nefia.config.compose import engine, health, keys, local_data, resolved
 from nefia.config.compose.command import ProjectInvalid
 from nefia.config.compose.engine import DockerFailed
 from nefia.config.compose.lacks import lacks_of
@@ -46,7 +46,10 @@ def obstacles_of(service: ComposeConfig, *, is_fresh: bool = True) -> Obstacles:
     except ProjectInvalid as error:
         return Obstacles(mistakes=(f"{service.name} cannot run: {error}",))
     found = judge(service, project)
-    return evolve(found, mistakes=(*found.mistakes, *_too_large(service, project)))
+    mistakes = (*found.mistakes, *_too_large(service, project))
+    if is_fresh and not mistakes:  # It asks Compose again, which is too slow for a repeated check.
+        mistakes = tuple(resolved.why_misread(service, project))
+    return evolve(found, mistakes=mistakes)
 
 
 def judge(service: ComposeConfig, project: Project) -> Obstacles:

@@ -62,7 +62,12 @@ class Resources(Struct):
     reservations: Amounts = msgspec.field(default_factory=Amounts)
 
 
+class RestartPolicy(Struct):
+    condition: str = ""
+
+
 class Deployment(Struct):
+    restart_policy: RestartPolicy | None = None
     replicas: int | None = None
     resources: Resources = msgspec.field(default_factory=Resources)
 
@@ -103,6 +108,7 @@ class Part(Struct):
     tmpfs: tuple[str, ...] | str = ()
     scale: int | None = None
     deploy: Deployment = msgspec.field(default_factory=Deployment)
+    restart: str = ""
     stop_grace_period: str = "10s"
     healthcheck: HealthCheck = msgspec.field(default_factory=HealthCheck)
 
@@ -121,6 +127,12 @@ class Part(Struct):
     cgroup: str = ""
     cap_add: tuple[str, ...] = ()
     post_start: tuple[Hook, ...] = ()
+
+    @property
+    def is_always_restarted(self) -> bool:
+        """Whether Docker starts it again after the exit code 0."""
+        policy = self.deploy.restart_policy
+        return (policy.condition if policy else self.restart) in ("always", "unless-stopped", "any")
 
     @property
     def replicas(self) -> int:

@@ -6,9 +6,8 @@ import zlib
 from collections.abc import Mapping
 from typing import Any
 
-import msgspec
-
 from nefia.base.text import format_duration
+from nefia.config.compose import resolved
 from nefia.config.compose.project import Project
 from nefia.config.compose.stop_time import stop_seconds
 from nefia.config.queue_worker import planned_stop_seconds
@@ -18,10 +17,6 @@ from nefia.guard.ipc import ProjectFacts
 from nefia.services.compose.containers import SLICE_LABEL, START_LABEL
 
 FOR_CONTAINERS = (TERM, NODE_ID, CLUSTER_ID, OWN_WORKER_SOCKET, SOCKET)
-ALREADY_APPLIED = ("profiles", "env_file", "label_file")
-"""Compose would apply these keys again, with other variables or with files that have changed."""
-
-_ESCAPES = {code: f"\\u{code:04x}" for code in (*range(0x7F, 0xA0), 0x2028, 0x2029, 0xFEFF)}
 
 
 def facts_of(
@@ -32,9 +27,8 @@ def facts_of(
     if service.is_worker:
         variables[STOP_TIMEOUT] = format_duration(planned_stop_seconds(service))
     escaped = {name: value.replace("$", "$$") for name, value in variables.items()}
-    parts = {}
-    for name, written in project.model["services"].items():
-        part = {key: value for key, value in written.items() if key not in ALREADY_APPLIED}
+    parts = resolved.parts_of(project)
+    for part in parts.values():
         _merge(part, "labels", {SLICE_LABEL: service.slice, START_LABEL: start})
         _merge(part, "environment", escaped)
         if SOCKET in escaped:
@@ -43,22 +37,12 @@ def facts_of(
             mount = {"type": "bind", "source": directory, "target": directory, "read_only": True}
             part["volumes"] = [*part.get("volumes", ()), mount]
         part["cgroup_parent"] = service.slice
-        # An optional dependency may be on a part whose profile is not active.
-        dependencies = part.get("depends_on", {}).items()
-        part["depends_on"] = {other: how for other, how in dependencies if other in project.parts}
         if service.is_worker:  # When Docker itself stops, it gives a container only this long.
             part["stop_grace_period"] = f"{math.ceil(service.stop_timeout)}s"
-        parts[name] = part
-    file = zlib.compress(_as_yaml(project.model | {"services": parts}))
+    file = zlib.compress(resolved.file_of(project, parts).encode())
     seconds = stop_seconds(service, project)
     return ProjectFacts(project.name, file, project.variables, tuple(project.secrets), seconds)
 
 
 def _merge(part: dict[str, Any], key: str, added: Mapping[str, str]) -> None:
     part[key] = {**(part.get(key) or {}), **added}
-
-
-def _as_yaml(model: object) -> bytes:
-    """JSON is YAML, except that YAML refuses or folds some characters unless they are escaped."""
-    text = msgspec.json.encode(model).decode()
-    return text.translate(_ESCAPES).encode()

@@ -20,7 +20,7 @@ services:
     restart: "{restart}"
 """
 HELPER = "  helper: {image: batches, command: idle}\n"
-KEYS = "finishes_jobs: true, accept_local_data: [/shared], check_interval: 300ms"
+KEYS = "accept_local_data: [/shared], check_interval: 300ms"
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -29,17 +29,18 @@ def image(site):
 
 
 @pytest.mark.parametrize(
-    ("name", "restart", "others", "batches"),
+    ("name", "restart", "others", "batches", "is_worker"),
     [
-        ("alone", "no", "", 5),
+        ("alone", "no", "", 5, True),
         # Docker's pause doubles with each batch, and soon lasts for several looks.
-        ("restarted", "always", "", 8),
-        ("helped", "always", HELPER, 8),
+        ("restarted", "always", "", 8, True),
+        ("helped", "always", HELPER, 8, True),
+        ("undeclared", "always", HELPER, 8, False),
     ],
 )
-def test_it_stays(site, name, restart, others, batches):
+def test_it_stays(site, name, restart, others, batches, is_worker):
     text = PROJECT.format(name=name, restart=restart) + others
-    with deployed(site, name, text, KEYS) as leader:
+    with deployed(site, name, text, f"{KEYS}, finishes_jobs: {is_worker}".lower()) as leader:
         starts = leader.shared / name
         at_leisure(lambda: starts.read_text().count("\n") >= batches, "it makes its batches", 180)
         assert set(starts.read_text().split()) == {leader.node_id}

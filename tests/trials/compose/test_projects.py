@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from tests.lab.procedures import PUSH
+from tests.lab.procedures import PUSH, status_of
 from tests.trials.compose.machines import make_image
 from tests.trials.compose.steps import all_could_lead, deployed, only_project, settled
 from tests.trials.programs.steps import MOVE_SECONDS, set_services
@@ -47,6 +47,19 @@ until [ "$stopping" ]; do
     sleep 4
     echo "ends on $NEFIA_NODE_ID" >> /shared/jobs
 done"""
+SAVING = """
+services:
+  slow:
+    image: saving
+    command: save 65 slow
+    stop_grace_period: 3m
+    volumes: [/shared:/shared]
+  hasty:
+    image: saving
+    command: save 65 hasty
+    stop_grace_period: 1s
+    volumes: [/shared:/shared]
+"""
 WORKER = """
 services:
   worker: {image: worker, command: work, volumes: ["/shared:/shared"], stop_grace_period: 1s}
@@ -150,3 +163,23 @@ def test_a_container_that_is_unhealthy_from_its_start_is_named(site):
     finally:
         set_services(site.machines[0], "services: []\n")
         site.machines[0].type(PUSH)
+
+
+def test_limits_that_compose_cannot_read_back_are_in_force(site):
+    limits = "ulimits: {core: 0, nofile: {soft: 512, hard: 1024}}, memswap_limit: -1"
+    make_image(site.machines, "limited", {"idle": SLEEP})
+    text = f"services: {{web: {{image: limited, command: idle, {limits}}}}}"
+    with deployed(site, "limited", text) as leader:
+        assert leader.type("docker exec limited-web-1 sh -c 'ulimit -Hc'") == "0\n"
+
+
+def test_a_database_gets_its_grace_period_and_a_kill_is_a_fault(site):
+    save = "trap 'sleep $1; echo saved > /shared/$2; exit' TERM; sleep 1d & wait"
+    make_image(site.machines, "saving", {"save": save})
+    with deployed(site, "saving", SAVING, "accept_local_data: [/shared]") as leader:
+        leader.run("nefia", "service", "stop", "saving", seconds=240)
+        assert (leader.shared / "slow").exists()
+        [fault] = status_of(leader)["faults"]
+        assert fault["code"] == "stop_failed"
+        assert "hasty" in fault["data"]["error"]
+        assert "slow" not in fault["data"]["error"]

@@ -1,8 +1,8 @@
-"""The daemon's object for a Compose project that is a worker.
+"""The daemon's objects for Compose projects, whose containers may exit with 0 after a batch.
 
-A container of it may exit with 0 after a batch of jobs. Docker starts it again if it has a restart
-policy, and nefia does once no other container runs. Beside running containers, one without a
-restart policy is not meant to be restarted, so its exit is a failure.
+That is no failure if the container is meant to be restarted. Its restart policy says so, and Docker
+then starts it again. In a project that is a worker it needs no policy, and nefia starts it again
+once no other container runs. Beside running containers, its exit is a failure.
 """
 
 from contextlib import suppress
@@ -28,7 +28,7 @@ class _Inspected(Struct, rename="pascal"):
     state: _LastRun
 
 
-class WorkerProject(ComposeService):
+class BatchProject(ComposeService):
     async def _containers(self) -> list[Container]:
         """A container counts as running while Docker pauses between two of its batches."""
         found = []
@@ -55,6 +55,8 @@ class WorkerProject(ComposeService):
         return False
 
     async def _has_ended_batch(self, container: Container) -> bool:
+        if not (self.config.is_worker or self._project.parts[container.part].is_always_restarted):
+            return False
         has_succeeded = container.exit_code == 0 or self._is_restarted_after_success(container)
         return has_succeeded and await self._keeper.in_thread(_has_worked, container)
 
@@ -68,6 +70,8 @@ class WorkerProject(ComposeService):
         name = container.name.removeprefix(f"{container.project}-")
         return self._failure.endswith(f" {name} exited with code 0")
 
+
+class WorkerProject(BatchProject):
     def interrupt(self, reason: str) -> None:
         self.fence()
 
