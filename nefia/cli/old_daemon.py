@@ -12,6 +12,7 @@ from nefia.cli.framework import Setup
 lazy from nefia.cli.hub.forwarding_steps import forwarding_steps
 lazy from nefia.config import Config
 lazy from nefia.config.validation.findings import Check, Finding
+lazy from nefia.config.validation.former_stops import check_stops
 
 ANSWER_SECONDS = 5.0
 
@@ -42,7 +43,19 @@ def checks_before_upgrade(setup: Setup) -> list[Check]:
     status = status_before_upgrade(setup)
     if status is None:
         return []
-    return [partial(_check_public_members, status)]
+
+    services = () if _is_upgraded(_members(setup)) else status.get("services", ())
+    limits = {each["name"]: (each.get("stop_timeout_ms") or 0) / 1000 for each in services}
+    return [partial(_check_public_members, status), partial(check_stops, limits)]
+
+
+def _members(setup: Setup) -> list[dict[str, Any]]:
+    return [*(_ask(setup, "members") or {}).get("members", ())]
+
+
+def _is_upgraded(members: list[dict[str, Any]]) -> bool:
+    """Return whether the running daemon itself has this version."""
+    return any(each["local"] and each.get("version") == nefia.__version__ for each in members)
 
 
 def notes_before_upgrade(setup: Setup, config: Config) -> list[str]:
@@ -70,11 +83,8 @@ def require_upgradable(setup: Setup) -> None:
     status = status_before_upgrade(setup)
     if status is None or (level := status["feature_level"]) >= OLDEST_LEVEL:
         return
-    members = (_ask(setup, "members") or {}).get("members", ())
-    is_upgraded = any(
-        each["local"] and each.get("version") == nefia.__version__ for each in members
-    )
-    if len(members) > 1 and not is_upgraded:
+    members = _members(setup)
+    if len(members) > 1 and not _is_upgraded(members):
         raise NewerFormat(
             f"the running daemon's cluster has the feature level {level}, and nefia "
             f"{nefia.__version__} cannot run beside a member below {OLDEST_LEVEL}",

@@ -99,6 +99,8 @@ class ConfigKind:
     to verify. The second argument says whether a missing volume is created."""
     has_own_root: bool = False
     """Its programs see another file system than the machine's, so a link leads elsewhere."""
+    own_stop_limit: Callable[[], float] | None = None
+    """Returns the seconds that its unit or its Compose file allows for its stop."""
     may_mount: bool = False
     """Its start may mount or create a directory that a later service works in."""
     needs_only_kernel: bool = False
@@ -144,6 +146,7 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
                 checks=(services.check_units,),
                 host_checks=(services.check_container, unit_data.check_declared),
                 code_files=partial(units.files_of, service.unit),
+                own_stop_limit=partial(units.own_stop_limit, service.unit),
                 may_mount=True,
             )
         case ComposeConfig():
@@ -158,6 +161,7 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
                 images=partial(compose.images, service),
                 unbuilt=partial(compose.unbuilt, service),
                 data_directory=partial(compose.data_directory, service),
+                own_stop_limit=partial(compose.own_stop_limit, service),
                 has_own_root=True,
             )
         case ReactorConfig():

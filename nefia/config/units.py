@@ -1,10 +1,11 @@
 """Reads what systemd says of units: their command lines, and the files that they consist of."""
 
+import math
 import os
 import re
 import subprocess
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TypeAlias
@@ -30,6 +31,18 @@ _EXEC_KEYS = (*STARTING_KEYS, "ExecStop", "ExecStopPost")
 _FILE_KEYS = ("FragmentPath", "SourcePath", "DropInPaths", "EnvironmentFiles")
 _PLACES = ("/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin")
 """The PATH that systemd gives to a unit."""
+_SECONDS_PER = {
+    "us": 1e-6,
+    "ms": 1e-3,
+    "s": 1,
+    "min": 60,
+    "h": 3600,
+    "d": 86_400,
+    "w": 604_800,
+    "month": 2_629_800,
+    "y": 31_557_600,
+}
+"""The units of a time span that systemd prints: systemd.time(7)."""
 
 Shown: TypeAlias = dict[str, str]
 """The properties of one unit, by name, as `systemctl show` prints them."""
@@ -91,6 +104,21 @@ def words(value: str) -> list[str]:
 def command_lines(value: str) -> list[str]:
     """Return the lines of a property such as ExecStart=. systemctl has dropped their quotes."""
     return re.findall(r"argv\[\]=(.*?)(?: ; ignore_errors=| \}$)", value)
+
+
+def stop_timeout_of(shown: Mapping[str, str]) -> float:
+    """Return a unit's TimeoutStopSec= in seconds. systemd prints it like `1min 30s`."""
+    span = shown["TimeoutStopUSec"]
+    if span == "infinity":
+        return math.inf
+    parts = re.findall(r"([\d.]+)([a-z]+)", span)
+    return sum(float(number) * _SECONDS_PER.get(unit, 0) for number, unit in parts)
+
+
+def own_stop_limit(unit: str) -> float:
+    """Return a unit's TimeoutStopSec=, or 0 if this machine lacks the unit. Blocks."""
+    found = show(unit, "LoadState", "TimeoutStopUSec")
+    return next((stop_timeout_of(each) for each in found if each["LoadState"] == "loaded"), 0.0)
 
 
 def search_path(shown: Shown) -> SearchPath:

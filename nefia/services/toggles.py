@@ -10,8 +10,6 @@ toggle was started, and the repeater's file says that its stop is still owed. Bo
 where a boot removes them together with what the unit has set up.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress

@@ -10,13 +10,13 @@ The functions take the units' properties as `systemctl show` prints them.
 
 import math
 import os
-import re
 from collections.abc import Iterable, Mapping
 from pathlib import PurePath
 
 from nefia.base import procfs
 from nefia.config.queue_worker import planned_stop_seconds
 from nefia.config.schema.service_base import ServiceBase
+from nefia.config.units import stop_timeout_of
 from nefia.services.interface import BATCH_SECONDS
 
 POLLED = ("TimeoutStopUSec", "ExecMainCode", "MainPID")
@@ -26,19 +26,6 @@ _EXITED = "ExecMainExitTimestampMonotonic"
 LAST_RUN = ("Result", "ExecMainCode", "ExecMainStatus", _STARTED, _EXITED)
 """The properties that `has_ended_batch` reads."""
 SHELLS = frozenset({"sh", "ash", "bash", "dash", "ksh", "zsh"})
-
-_SECONDS_PER = {
-    "us": 1e-6,
-    "ms": 1e-3,
-    "s": 1,
-    "min": 60,
-    "h": 3600,
-    "d": 86_400,
-    "w": 604_800,
-    "month": 2_629_800,
-    "y": 31_557_600,
-}
-"""The units of a time span that systemd prints: systemd.time(7)."""
 
 
 def stop_seconds(services: Iterable[ServiceBase]) -> dict[str, int]:
@@ -62,23 +49,14 @@ def to_raise(needed: Mapping[str, int], shown: Mapping[str, Mapping[str, str]]) 
     return {
         unit: seconds
         for unit, seconds in needed.items()
-        if unit in shown and _timeout_of(shown[unit]) <= seconds
+        if unit in shown and stop_timeout_of(shown[unit]) <= seconds
     }
 
 
 def too_short(needed: Mapping[str, int], shown: Mapping[str, Mapping[str, str]]) -> set[str]:
     """Return the units that systemd would kill too early."""
     loaded = {unit: each for unit, each in shown.items() if each["LoadState"] == "loaded"}
-    return {unit for unit, each in loaded.items() if _timeout_of(each) < needed.get(unit, 0)}
-
-
-def _timeout_of(shown: Mapping[str, str]) -> float:
-    """Return a unit's TimeoutStopSec= in seconds. systemd prints it like `1min 30s`."""
-    span = shown["TimeoutStopUSec"]
-    if span == "infinity":
-        return math.inf
-    parts = re.findall(r"([\d.]+)([a-z]+)", span)
-    return sum(float(number) * _SECONDS_PER.get(unit, 0) for number, unit in parts)
+    return {unit for unit, each in loaded.items() if stop_timeout_of(each) < needed.get(unit, 0)}
 
 
 def lingers_after_crash(shown: Mapping[str, str]) -> bool:
@@ -100,7 +78,7 @@ def has_ended_batch(shown: Mapping[str, str]) -> bool:
     has_exited = shown["ExecMainCode"] == str(os.CLD_EXITED) and shown["ExecMainStatus"] == "0"
     if not has_exited or shown["Result"] not in ("success", "start-limit-hit"):
         return False
-    return (int(shown[_EXITED]) - int(shown[_STARTED])) * _SECONDS_PER["us"] >= BATCH_SECONDS
+    return (int(shown[_EXITED]) - int(shown[_STARTED])) / 1e6 >= BATCH_SECONDS
 
 
 def has_shell_as_main(shown: Mapping[str, str]) -> bool:

@@ -1,7 +1,5 @@
 """The faults about a service's stop."""
 
-from __future__ import annotations
-
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import Fault
 

@@ -5,8 +5,6 @@ since. But Compose cannot read all that it prints. The known cases are repaired 
 `why_misread` finds any other before a start does.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping
 from typing import Any

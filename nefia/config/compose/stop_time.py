@@ -1,7 +1,5 @@
 """Works out how long a project's containers may take to stop, by their grace periods."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from nefia.base.text import format_duration, parse_duration

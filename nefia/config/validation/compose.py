@@ -10,11 +10,11 @@ from nefia.config.schema.top_level import Config
 from nefia.config.validation.data import no_data_key
 from nefia.config.validation.findings import Finding, services_of_kind
 lazy from nefia.config.compose import builds, named_files
-lazy from nefia.config.compose.stop_time import notes_on
 lazy from nefia.config.compose.checks import image_digests, namesakes, obstacles_of
 lazy from nefia.config.compose.command import ProjectInvalid
 lazy from nefia.config.compose.local_data import directory_of, likely_places
 lazy from nefia.config.compose.project import recent_project
+lazy from nefia.config.compose.stop_time import needed_seconds, notes_on
 
 _CONTAINERS_FORGET = "A container's own files are wiped at each start, so its data needs a volume"
 
@@ -49,6 +49,12 @@ def advice(config: Config) -> Iterator[str]:
     for _, service in services_of_kind(config, ComposeConfig) if config.cluster.may_lead else ():
         with suppress(ProjectInvalid):  # That is among its obstacles.
             yield from notes_on(service, recent_project(service))
+
+
+def own_stop_limit(service: ComposeConfig) -> float:
+    with suppress(ProjectInvalid):  # That is among its obstacles.
+        return needed_seconds(recent_project(service))
+    return 0.0
 
 
 def images(service: ComposeConfig) -> Iterator[tuple[str, object]]:

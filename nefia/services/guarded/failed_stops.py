@@ -4,8 +4,6 @@ Such a stop is often the daemon's last act, as in `systemctl restart nefia`. So 
 to the state directory, and the next daemon reports it.
 """
 
-from __future__ import annotations
-
 import math
 from contextlib import suppress
 from functools import partial
