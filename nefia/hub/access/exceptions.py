@@ -21,7 +21,10 @@ from nefia.hub.access.blocks import Block, ports_of
 from nefia.hub.access.spans import Spans
 from nefia.hub.access.terrain import Terrain
 from nefia.hub.access.wording import why
-from nefia.state.records import AccessPolicy, AccessRule, flatten
+from nefia.state.records import AccessPolicy, AccessRule, FlatRule, flatten
+
+MAX_REMEDIES = 8
+"""The most commands that a refusal gives."""
 
 
 class _Closing(NamedTuple):
@@ -33,16 +36,45 @@ class _Closing(NamedTuple):
     block: Block
 
 
+class _Leak(NamedTuple):
+    """A rule of an included group that undoes an exception."""
+
+    closing: _Closing
+    rule: AccessRule
+    flat: FlatRule
+
+
 def enforced(
     service: str, terrain: Terrain, policy: AccessPolicy, added: Collection[AccessRule]
 ) -> AccessPolicy:
     """Narrow the groups' other rules by the exceptions of the rules that were just `added`.
 
-    Raises Conflict if a group would still reach an exception by a group that it includes.
+    Another group's rule is not narrowed, since that group would lose what nobody has named. So this
+    raises Conflict if a group would still reach an exception by a group that it includes.
     """
-    closings = [*_closings(terrain, policy, added)]
-    if not closings:
+    if not any(rule.excluded for rule in added):
         return policy
+    narrowed = _narrowed(terrain, policy, added)
+    narrowed.check()
+    if leak := _first_leak(terrain, narrowed, added):
+        group = leak.closing.group
+        place = api.in_short(leak.closing.place)
+        if commands := _remedies(service, terrain, narrowed, added):
+            step = f"first close it to those groups too: {' && '.join(commands)}"
+        else:
+            who = shlex.join(["nefia", "tunnel", "access", "who", "--service", service, place])
+            step = f"first close it to those groups too, which this lists: {who}"
+        raise Conflict(
+            f"{group} would still reach {place}: {why(narrowed, group, leak.flat)}",
+            hint=f"give {group} rules of its own instead of the groups that it includes, or {step}",
+        )
+    return narrowed
+
+
+def _narrowed(
+    terrain: Terrain, policy: AccessPolicy, added: Collection[AccessRule]
+) -> AccessPolicy:
+    closings = [*_closings(terrain, policy, added)]
     as_asked = {each for rule in added for each in edits.variants_of(rule, policy.rules)}
     rules = set(as_asked)
     for rule in set(policy.rules) - as_asked:
@@ -51,11 +83,7 @@ def enforced(
             rules.add(rule)
         elif not _lies_within(rule, places, terrain, policy):
             rules.add(replace(rule, excluded=tuple(sorted({*rule.excluded, *places}))))
-    narrowed = replace(policy, rules=tuple(sorted(rules)))
-    narrowed.check()
-    for closing in closings:
-        _require_not_inherited(service, terrain, narrowed, closing)
-    return narrowed
+    return replace(policy, rules=tuple(sorted(rules)))
 
 
 def _closings(
@@ -94,32 +122,58 @@ def _lies_within(
     return not terrain.addresses_in(policy, rule.to) - excepted
 
 
-def _require_not_inherited(
-    service: str, terrain: Terrain, policy: AccessPolicy, closing: _Closing
-) -> None:
-    """Another group's rule is not narrowed, since that group would lose what nobody has named."""
-    group = closing.group
-    rules = flatten(policy).rules_of(group)
-    inherited = [each for each in rules if each.written and each.written.group != group]
-    leading = terrain.leading_to(closing.block, inherited)
-    leading += terrain.after_failover().leading_to(closing.block, inherited)
-    if not leading:
-        return
-    rule = leading[0].written
-    assert rule is not None
-    place = api.in_short(closing.place)
-    options = ["--service", service]
+def _first_leak(
+    terrain: Terrain, policy: AccessPolicy, added: Collection[AccessRule]
+) -> _Leak | None:
+    for closing in _closings(terrain, policy, added):
+        rules = flatten(policy).rules_of(closing.group)
+        inherited = [it for it in rules if it.written and it.written.group != closing.group]
+        leading = terrain.leading_to(closing.block, inherited)
+        leading += terrain.after_failover().leading_to(closing.block, inherited)
+        if leading:
+            assert leading[0].written is not None
+            return _Leak(closing, leading[0].written, leading[0])
+    return None
+
+
+def _remedies(
+    service: str, terrain: Terrain, policy: AccessPolicy, added: Collection[AccessRule]
+) -> list[str]:
+    """Return the commands that end all leaks, or none if they are too many.
+
+    Each is tried on the policy that the earlier ones have left, so that all work when pasted.
+    """
+    commands: list[str] = []
+    while leak := _first_leak(terrain, policy, added):
+        if len(commands) == MAX_REMEDIES:
+            return []
+        command, policy = _remedy(service, terrain, policy, leak)
+        commands.append(command)
+    return commands
+
+
+def _remedy(
+    service: str, terrain: Terrain, policy: AccessPolicy, leak: _Leak
+) -> tuple[str, AccessPolicy]:
+    """Return the next command against a leak, and the policy after that command."""
+    rule = leak.rule
+    place = leak.closing.place
+    if _lies_within(rule, [place], terrain, policy):
+        revoked = edits.revoke(policy, rule.group, [rule.to], [rule.ports])
+        return _command("revoke", service, rule), revoked
+    added = [replace(rule, excluded=(place,))]
+    # The included group's command would be refused in turn, if it inherits the address too.
+    if inner := _first_leak(terrain, policy, added):
+        return _remedy(service, terrain, policy, inner)
+    narrowed = _narrowed(terrain, edits.allow(policy, added), added)
+    return _command("allow", service, rule, "--except", api.in_short(place)), narrowed
+
+
+def _command(verb: str, service: str, rule: AccessRule, *more: str) -> str:
+    words = ["nefia", "tunnel", "access", verb, "--service", service]
     if rule.ports:
-        options += ["--port", rule.ports]
-    if _lies_within(rule, [closing.place], terrain, policy):
-        verb = "revoke"
-    else:
-        verb = "allow"
-        options += ["--except", place]
-    names = ["--", rule.group] if rule.group.startswith("-") else [rule.group]
-    command = ["nefia", "tunnel", "access", verb, *options, *names, api.in_short(rule.to)]
-    raise Conflict(
-        f"{group} would still reach {place}: {why(policy, group, leading[0])}",
-        hint=f"give {group} rules of its own instead of those of {rule.group}, or first close "
-        f"{place} to {rule.group} too: {shlex.join(command)}",
-    )
+        words += ["--port", rule.ports]
+    words += more
+    if rule.group.startswith("-"):
+        words.append("--")
+    return shlex.join([*words, rule.group, api.in_short(rule.to)])

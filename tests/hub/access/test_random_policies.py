@@ -1,5 +1,6 @@
 """For random policies, nefia's answers and the kernel agree with `policy_model`."""
 
+import shlex
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from itertools import product
@@ -107,6 +108,21 @@ def random_exception(random: Random, policy: dict) -> RuleEntry:
     )
 
 
+def after_remedy(terrain, policy: AccessPolicy, hint: str) -> AccessPolicy:
+    """Run the commands of a refusal. Each of them has to succeed."""
+    for command in hint.split("nefia tunnel access ")[1:]:
+        verb, *words, group, to = shlex.split(command.removesuffix(" && "))
+        options = [*zip(words[::2], words[1::2], strict=True)]
+        ports = tuple(value for name, value in options if name == "--port")
+        excluded = tuple(value for name, value in options if name == "--except")
+        rules = edits.stored_rules(RuleEntry(group, (to,), ports, excluded))
+        if verb == "revoke":
+            policy = edits.revoke(policy, group, [rules[0].to], ports)
+        else:
+            policy = exceptions.enforced("wg0", terrain, edits.allow(policy, rules), rules)
+    return policy
+
+
 @seeded(landing=30, release=600)
 def test_an_exception_closes_its_addresses_to_the_group_and_nothing_else(survey, seeds):
     outcomes = set()
@@ -126,8 +142,10 @@ def test_an_exception_closes_its_addresses_to_the_group_and_nothing_else(survey,
 
         try:
             narrowed = exceptions.enforced("wg0", survey.terrain, allowed, rules)
-        except Conflict:
+        except Conflict as refusal:
             assert policy["includes"].get(group), seed
+            cured = after_remedy(survey.terrain, stored(policy), refusal.hint)
+            exceptions.enforced("wg0", survey.terrain, edits.allow(cured, rules), rules)
             outcomes.add("refused")
             continue
 

@@ -5,6 +5,7 @@ import shlex
 import pytest
 
 from nefia.base.errors import Conflict
+from nefia.hub.access.exceptions import MAX_REMEDIES
 from tests.hub.actions.office import MEMBER_PORT, new_key
 from tests.hub.actions.restoring import without_kernel  # noqa: F401
 
@@ -100,6 +101,32 @@ async def test_it_fails_if_an_included_group_opens_the_address(office, inherited
     await office.tunnel(f"access_{verb}", group=group, to=[to], **more)
     await office.tunnel("access_allow", **asked)
     assert await reaching(office, "payroll") == []
+
+
+async def test_the_remedy_closes_each_included_group_and_the_innermost_first(office):
+    includes = {"staff": ["base", "print"], "base": ["core"]}
+    inherited = rule("base", OFFICE), rule("core", "any"), rule("print", "payroll", "631/tcp")
+    await begin_with(office, *inherited, includes=includes)
+
+    with pytest.raises(Conflict) as raised:
+        await office.tunnel("access_allow", group="staff", to=["any"], excluded=["payroll"])
+
+    commands = raised.value.hint.rpartition(": ")[2].split(" && ")
+    core = "nefia tunnel access allow --service wg0 --except payroll core any"
+    base = f"nefia tunnel access allow --service wg0 --except payroll base {OFFICE}"
+    printing = "nefia tunnel access revoke --service wg0 --port 631/tcp print payroll"
+    assert sorted(commands) == [base, core, printing]
+    assert commands.index(core) < commands.index(base)
+
+
+async def test_a_remedy_of_too_many_commands_is_not_given_in_part(office):
+    groups = [f"team{number}" for number in range(MAX_REMEDIES + 1)]
+    await begin_with(office, *(rule(it, OFFICE) for it in groups), includes={"staff": groups})
+
+    with pytest.raises(Conflict) as raised:
+        await office.tunnel("access_allow", group="staff", to=["any"], excluded=["payroll"])
+
+    assert raised.value.hint.endswith("nefia tunnel access who --service wg0 payroll")
 
 
 async def test_it_fails_if_an_included_group_would_open_the_address_after_a_failover(office):
