@@ -7,18 +7,19 @@ In nft's words, for the tunnel `wg0` with a route to 10.1.0.0/24:
         set own_link { type ifname . ifname; flags timeout; }
         chain from_guests { iifname "br-dmz" return; iifname "docker*" accept; ... }
         chain to_guests { the same with oifname }
+        chain replies { ct label 124 return; ct direction reply accept; ct state related accept }
         chain forward/DIGEST {
             type filter hook forward priority filter; policy accept;
             meta nfproto != ipv4 accept
             iifname "wg0" accept
-            ct direction reply accept
-            ct state related accept
             ct status dnat accept
             jump from_guests
             oifname "wg0" ip saddr @named accept
+            oifname "wg0" jump replies
             oifname "wg0" counter drop
             jump to_guests
             update @own_link { iifname . iifname timeout 1m }
+            iifname . oifname @own_link ct state new ct label set 124
             iifname . oifname @own_link accept
             counter drop
         }
@@ -30,6 +31,10 @@ DNAT is somebody's explicit wish, as for a node port of k3s.
 A packet may leave by the link that it came from, since with br_netfilter the frames within a bridge
 pass this hook. nftables cannot compare a packet's two links, so `own_link` holds each link paired
 with itself.
+
+Conntrack knows no links. A guest could send itself a packet with a device's address as its source,
+and all that it then sent to that device would be a reply. The label marks such connections. For the
+same reason, replies go only to the links that may open a connection.
 """
 
 from collections.abc import Iterator, Mapping
@@ -51,7 +56,9 @@ VERSIONS = {4: expressions.IPV4, 6: expressions.IPV6}
 _FORWARD = "forward/"
 _FROM_GUESTS = "from_guests"
 _TO_GUESTS = "to_guests"
+_REPLIES = "replies"
 _OWN_LINK = "own_link"
+_OWN_LINK_LABEL = 124
 _OWN_LINK_MS = 60_000
 _NAME_TYPE = 41
 _PAIR_TYPE = _NAME_TYPE << 6 | _NAME_TYPE
@@ -104,6 +111,10 @@ class IsolationTable(LargeTable):
                 yield self.add_rule(chain, matches.has_name(key, link), decide(RETURN))
             for prefix in guest_links.PREFIXES:
                 yield self.add_rule(chain, matches.name_begins(key, prefix), nft.accept())
+        yield self.add_regular_chain(_REPLIES)
+        yield self.add_rule(_REPLIES, matches.has_label(_OWN_LINK_LABEL), decide(RETURN))
+        yield self.add_rule(_REPLIES, matches.IS_REPLY, nft.accept())
+        yield self.add_rule(_REPLIES, matches.IS_RELATED, nft.accept())
         chain = self._forward_chain(forwarded)
         yield self.add_chain(chain, nft.FORWARD, 0)
         for rule in self._forward_rules(forwarded):
@@ -121,19 +132,22 @@ class IsolationTable(LargeTable):
         yield nft.load_meta(nft.META_FAMILY) + nft.compare(nft.UNEQUAL, family) + nft.accept()
         for tunnel in tunnels:
             yield matches.comes_from(tunnel) + nft.accept()
-        for match in (matches.IS_REPLY, matches.IS_RELATED, matches.HAS_DESTINATION_NAT):
-            yield match + nft.accept()
+        yield matches.HAS_DESTINATION_NAT + nft.accept()
         yield decide(JUMP, _FROM_GUESTS)
         for tunnel, named in self._named_sets(forwarded).items():
             source = nft.is_family(self._version.family) + self._version.source()
             yield matches.goes_to(tunnel) + source + nft.in_set(named.name) + nft.accept()
         for tunnel in tunnels:
+            yield matches.goes_to(tunnel) + decide(JUMP, _REPLIES)
             yield matches.goes_to(tunnel) + _COUNTED_DROP
         yield decide(JUMP, _TO_GUESTS)
+        leaves_by_own_link = _pair(matches.OUTPUT_NAME) + nft.in_set(_OWN_LINK)
+        yield _pair(matches.INPUT_NAME) + nft.update_in_set(_OWN_LINK, _OWN_LINK_MS)
+        yield leaves_by_own_link + matches.IS_NEW + matches.add_label(_OWN_LINK_LABEL)
+        yield leaves_by_own_link + nft.accept()
         for link in forwarded.routing_links:
             yield matches.comes_from(link) + nft.accept()
-        yield _pair(matches.INPUT_NAME) + nft.update_in_set(_OWN_LINK, _OWN_LINK_MS)
-        yield _pair(matches.OUTPUT_NAME) + nft.in_set(_OWN_LINK) + nft.accept()
+            yield matches.goes_to(link) + decide(JUMP, _REPLIES)
         yield _COUNTED_DROP
 
     def _named_sets(self, forwarded: Forwarded) -> dict[str, IntervalSet]:
