@@ -20,10 +20,10 @@ def named_networks(routes: Iterable[str], policy: AccessPolicy) -> Spans:
     by_rules = Spans.union(
         Spans.of_networks([rule.to]) - Spans.of_networks(rule.excluded)
         for rule in rules
-        if _names_network(rule.to)
+        if names_network(rule.to)
     )
-    return by_rules | Spans.of_networks(filter(_names_network, routes))
+    return by_rules | Spans.of_networks(filter(names_network, routes))
 
 
-def _names_network(target: str) -> bool:
+def names_network(target: str) -> bool:
     return api.is_network(target) and int(target.partition("/")[2]) >= MIN_PREFIX

@@ -4,13 +4,24 @@ That release has kept apart only the links that it found when it turned forwardi
 anybody open connections to the devices. All functions block.
 """
 
+import json
+import subprocess
 from collections.abc import Collection
 from contextlib import suppress
-from ipaddress import IPv4Network, IPv6Network
+from ipaddress import IPv4Network, IPv6Network, ip_network
+from typing import NamedTuple
 
 from nefia.hub.gateway import guest_links, isolation
-from nefia.hub.gateway.isolation_table import IsolationTable
-from nefia.linux.netlink import named_addresses
+from nefia.hub.gateway.isolation_table import VERSIONS, IsolationTable
+
+IP_SECONDS = 10.0
+
+
+class Route(NamedTuple):
+    link: str
+    network: IPv4Network | IPv6Network
+    is_on_link: bool
+    """False if a router leads there."""
 
 
 def changing_versions() -> list[int]:
@@ -23,17 +34,26 @@ def changing_versions() -> list[int]:
     return versions
 
 
-def networks_by_link(
-    version: int, tunnels: Collection[str]
-) -> dict[str, set[IPv4Network | IPv6Network]]:
-    """Return the links whose packets will be limited, with their networks. Raises OSError."""
-    found: dict[str, set[IPv4Network | IPv6Network]] = {}
-    for link, _, address in named_addresses():
-        is_routed = not (address.is_loopback or address.is_link_local)
-        is_exempt = link == "lo" or link in tunnels or guest_links.is_of_guests(link)
-        if address.version == version and is_routed and not is_exempt:
-            found.setdefault(link, set()).add(address.network)
-    return found
+def limited_routes(version: int, tunnels: Collection[str]) -> set[Route]:
+    """Return the routes to the hosts whose packets will be limited. Raises OSError.
+
+    The links' addresses would tell less, since a pod's link or a tunnel need not have one.
+    """
+    command = ("ip", f"-{version}", "-json", "route", "show", "table", "all", "type", "unicast")
+    try:
+        listing = json.loads(subprocess.check_output(command, timeout=IP_SECONDS) or "[]")
+    except (ValueError, subprocess.SubprocessError) as error:
+        raise OSError(f"ip route has failed: {error}") from None
+    routes = set()
+    for entry in listing:
+        network = ip_network(entry["dst"].replace("default", VERSIONS[version].everything))
+        if network.is_link_local or network.is_multicast:
+            continue
+        for hop in entry.get("nexthops", [entry]):
+            link = hop.get("dev", "lo")
+            if link != "lo" and link not in tunnels and not guest_links.is_of_guests(link):
+                routes.add(Route(link, network, is_on_link=not {"gateway", "via"} & hop.keys()))
+    return routes
 
 
 def routing_links(version: int, links: Collection[str]) -> list[str]:
