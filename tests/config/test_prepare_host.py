@@ -1,4 +1,4 @@
-"""Which links scripts/prepare-host keeps apart at each boot, on a made-up machine.
+"""What scripts/prepare-host lets a machine forward at each boot, on a made-up machine.
 
 tests/end_to_end/test_isolation.py sends packets through a real kernel.
 """
@@ -9,15 +9,32 @@ from pathlib import Path
 
 import pytest
 
+from nefia.hub.gateway import guest_links
+
 SCRIPT = Path(__file__).parents[2] / "scripts/prepare-host"
-PROGRAMS = """
-id() { echo 0; }
-ip() { printf '%s: <UP> link/ether 0\\n' '2: eth0' '3: eth1'; }
-nft() { :; }
-iptables() { :; }
-modprobe() { :; }
-sysctl() { :; }
+LINKS = (
+    *("eth0", "veth12", "docker0", "docker_gwbridge", "dockerd", "br-0123456789ab", "br-dmz"),
+    *("br-lan", "podman1", "cni-podman0", "cni0", "cnix", "flannel.1", "flannel", "virbr0"),
+    *("virbr0-nic", "lxcbr0", "lxdbr0", "incusbr0", "incusbr"),
+)
+PROGRAMS = f"""
+id() {{ echo 0; }}
+ip() {{ printf '2: %s: <UP> link/ether 0\\n' {" ".join(LINKS)}; }}
+nft() {{ :; }}
+iptables() {{ :; }}
+modprobe() {{ :; }}
+sysctl() {{ :; }}
 """
+
+
+@pytest.fixture
+def root(tmp_path):
+    for name in ("ipv4/ip_forward", "ipv6/conf/all/forwarding"):
+        switch = tmp_path / "proc/sys/net" / name
+        switch.parent.mkdir(parents=True)
+        switch.write_text("0\n")
+    (tmp_path / "etc").mkdir()
+    return tmp_path
 
 
 def prepare(root, *options):
@@ -38,12 +55,16 @@ def prepare(root, *options):
         ("# net.ipv4.ip_forward = 1", ["ipv4", "ipv6"]),
     ],
 )
-def test_a_host_that_the_operator_makes_a_router_routes_from_its_boot(tmp_path, setting, isolated):
-    for name in ("ipv4/ip_forward", "ipv6/conf/all/forwarding"):
-        switch = tmp_path / "proc/sys/net" / name
-        switch.parent.mkdir(parents=True)
-        switch.write_text("0\n")
-    (tmp_path / "etc").mkdir()
-    assert prepare(tmp_path, "--ipv6") == ["ipv4", "ipv6"]
-    (tmp_path / "etc/sysctl.d/router.conf").write_text(f"{setting}\n")
-    assert prepare(tmp_path) == isolated
+def test_a_host_that_the_operator_makes_a_router_routes_from_its_boot(root, setting, isolated):
+    assert prepare(root, "--ipv6") == ["ipv4", "ipv6"]
+    (root / "etc/sysctl.d/router.conf").write_text(f"{setting}\n")
+    assert prepare(root) == isolated
+
+
+@pytest.mark.parametrize("key", ["iifname", "oifname"])
+def test_it_takes_the_same_links_for_those_of_guests_as_the_daemon(root, key):
+    prepare(root)
+    rules = (root / "etc/nefia-isolation.nft").read_text()
+
+    assert re.findall(rf'{key} "(.*)\*" accept', rules) == [*guest_links.PREFIXES]
+    assert re.findall(rf'{key} "(.*)" return', rules) == [*filter(guest_links.is_lookalike, LINKS)]

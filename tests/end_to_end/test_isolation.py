@@ -65,9 +65,9 @@ class Office:
         at_leisure(lambda: answers(host, f"fd20:{number}::1"), "the link works")
         return host
 
-    def open_gateway(self, **settings) -> None:
+    def open_gateway(self, *, gateway: bool = True, **settings) -> None:
         """The laptop sends to all other links through the tunnel, as with a full tunnel."""
-        self._site.form(self._tunnel.service(gateway=True, **settings))
+        self._site.form(self._tunnel.service(gateway=gateway, **settings))
         routes = (SERVER, SERVER6, "10.200.0.0/16", "fd20::/16")
         self._laptop.connect(*routes, endpoint=self.daemon.ip, keepalive=25)
         self.await_device()
@@ -82,8 +82,8 @@ class Office:
         at_leisure(lambda: connects(self._client, SERVER), "the hub's device reaches the office")
 
 
-def answers(host: Host, address: str) -> bool:
-    return " 0% packet loss" in host.run("ping", "-c1", "-W1", address, check=False)
+def answers(host: Host, address: str, *options: str) -> bool:
+    return " 0% packet loss" in host.run("ping", "-c1", "-W1", *options, address, check=False)
 
 
 def reached_from(host: Host) -> list[str]:
@@ -158,11 +158,9 @@ def test_only_a_network_that_is_named_opens_connections_to_a_device(office, nat)
     assert device_reached_from(guest) == []
 
 
-def test_a_packet_may_leave_by_the_link_that_it_came_from(office):
+def await_return_by_its_link(office: Office, guest: Host, address: str) -> None:
     """The guest has two networks on one link, and the hub's machine routes between them."""
-    office.open_gateway()
-    guest = office.attach("later")
-    office.hub.shell("ip route add 10.201.0.0/24 via 10.200.1.2")
+    office.hub.shell(f"ip route add 10.201.0.0/24 via {address}")
     seen = "nft 'table ip t { chain c { type filter hook prerouting priority 0; %s counter; }; }'"
     guest.shell(seen % "ip daddr 10.201.0.9")
 
@@ -171,6 +169,11 @@ def test_a_packet_may_leave_by_the_link_that_it_came_from(office):
         return "packets 0 " not in guest.run("nft", "list table ip t")
 
     at_leisure(has_returned, "the packet comes back")
+
+
+def test_a_packet_may_leave_by_the_link_that_it_came_from(office):
+    office.open_gateway()
+    await_return_by_its_link(office, office.attach("later"), "10.200.1.2")
     office.hub.shell("(echo flush ruleset; nft list ruleset) > /run/saved", "nft -f /run/saved")
 
 
@@ -243,6 +246,52 @@ def test_a_containers_host_keeps_guests_out_before_the_daemon_runs_and_over_ipv6
     assert office.hub.run("find", "/etc", "-name", "*nefia-isolation*") == ""
 
 
+def test_a_containers_host_forwards_by_the_same_rule_while_no_daemon_runs(office):
+    lookalike = office.attach("br-dmz", is_bridge=True)
+    keep_etc_private(office)
+    prepare_host(office, "--ipv6")
+
+    later = office.attach("later")
+    container = office.attach("br-0123456789ab", is_bridge=True)
+    at_leisure(lambda: reached_from(container) == [SERVER, SERVER6], "a container is forwarded")
+    assert reached_from(later) == []
+    assert reached_from(lookalike) == []
+
+    office.hub.shell(f"iptables-nft -t nat -A PREROUTING -d 10.200.2.1 -j DNAT --to {SERVER}")
+    assert connects(later, "10.200.2.1"), "the operator has forwarded this port"
+    await_return_by_its_link(office, later, "10.200.2.2")
+
+
+def test_a_containers_host_with_one_link_forwards_for_no_later_link(office):
+    keep_etc_private(office)
+    prepare_host(office)
+    assert reached_from(office.attach("later")) == []
+
+
+def test_preparing_a_host_again_leaves_the_daemons_table_alone(office):
+    """A table without the tunnel would cut the devices off, and 0.10.0 might not replace it."""
+    keep_etc_private(office)
+    prepare_host(office)
+    office.hub.shell("nft flush ruleset")  # With one link, 0.10.0's script has made no table.
+    office.daemon.release = "c0ae07d"
+    office.open_gateway()
+
+    prepare_host(office)
+
+    assert office.reached_by_device(SERVER)
+
+
+def test_a_tunnel_that_is_no_gateway_is_forwarded_by_a_table_that_it_finds(office):
+    """The container has no /etc/sysctl.d of its host, and so finds only the table."""
+    keep_etc_private(office)
+    prepare_host(office)
+    office.hub.shell("mount -t tmpfs tmpfs /etc/sysctl.d")
+
+    office.open_gateway(gateway=False)
+
+    assert office.reached_by_device(SERVER)
+
+
 @pytest.mark.parametrize("has_routed", [False, True])
 def test_a_host_that_was_prepared_for_a_container_routes_only_if_it_did(office, has_routed):
     guest = office.attach("guests")
@@ -259,6 +308,12 @@ def test_a_host_that_was_prepared_for_a_container_routes_only_if_it_did(office, 
     at_leisure(lambda: answers(guest, SERVER) == has_routed, "the table is back")
 
 
+def upgrade_steps(office: Office) -> list[str]:
+    checked = office.daemon.run(*office.daemon.argv_of(None, "config", "check", "-o", "json"))
+    notes = json.loads(checked.stdout)["notes"]
+    return [each for each in notes if each.startswith("Before the upgrade:")]
+
+
 def test_the_check_before_an_upgrade_names_each_link_that_it_closes(office):
     guest = office.attach("guests")
     office.daemon.release = "c0ae07d"
@@ -269,13 +324,8 @@ def test_the_check_before_an_upgrade_names_each_link_that_it_closes(office):
     at_leisure(lambda: reached_from(later) == [SERVER, SERVER6], "0.10.0 routes for a later link")
     at_leisure(lambda: device_reached_from(guest) == LAPTOP, "0.10.0 lets guests reach a device")
 
-    def steps() -> list[str]:
-        checked = office.daemon.run(*office.daemon.argv_of(None, "config", "check", "-o", "json"))
-        notes = json.loads(checked.stdout)["notes"]
-        return [each for each in notes if each.startswith("Before the upgrade:")]
-
     def named(subject: str) -> list[str]:
-        about = " ".join(each for each in steps() if subject in each)
+        about = " ".join(each for each in upgrade_steps(office) if subject in each)
         return re.findall(r"\b(?:eth0|guests|later|docker0)\b", about)
 
     assert named("net.ipv4.ip_forward = 1") == ["later"]
@@ -289,4 +339,39 @@ def test_the_check_before_an_upgrade_names_each_link_that_it_closes(office):
     assert reached_from(later) == []
     assert device_reached_from(guest) == []
     at_leisure(lambda: device_reached_from(office.server) == LAPTOP, "the office is named")
-    assert steps() == []
+    assert upgrade_steps(office) == []
+
+
+def test_the_check_before_an_upgrade_names_a_link_without_an_address(office):
+    """Calico gives each pod such a link."""
+    office.daemon.release = "c0ae07d"
+    office.open_gateway()
+    pod = office.attach("cali1")
+    office.hub.shell(
+        "ip address flush dev cali1",
+        "ip route add 10.200.1.2 dev cali1",
+        "ip route add local 10.200.1.1 dev lo",
+    )
+    at_leisure(lambda: answers(pod, SERVER), "0.10.0 routes for it")
+
+    steps = upgrade_steps(office)
+
+    assert [each for each in steps if "cali1" in each and "net.ipv4.ip_forward = 1" in each]
+
+
+def test_the_check_before_an_upgrade_names_the_networks_behind_a_router(office):
+    """The office is named, but the laptop also answers the warehouse behind the office's router."""
+    office.daemon.release = "c0ae07d"
+    office.open_gateway()
+    office.run("tunnel defaults --route 192.0.2.0/24,2001:db8::/64")
+    assert upgrade_steps(office) == []
+    office.server.shell("ip address add 10.200.9.9/32 dev lo")
+
+    for route, named in (("10.200.9.0/24", "10.200.9.0/24"), ("default", "default route")):
+        office.hub.shell(f"ip route replace {route} via {SERVER}")
+        at_leisure(
+            lambda: answers(office.server, LAPTOP[0], "-I10.200.9.9"), "0.10.0 lets it through"
+        )
+        [step] = upgrade_steps(office)
+        assert named in step
+        office.hub.shell(f"ip route delete {route}")

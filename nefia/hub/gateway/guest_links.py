@@ -1,7 +1,7 @@
 """The links that Docker, Podman, k3s, libvirt, LXC, LXD and Incus make for their guests.
 
 These programs expect forwarding, and bring rules of their own. The kernel does not say who has made
-a link, so the names that they give are all there is to go by.
+a link, so the names that they give are all there is to go by. scripts/prepare-host has a copy.
 """
 
 import re

@@ -4,8 +4,8 @@ Forwarding is a switch for all links. Suppose that a hub has `eth0` in the offic
 guest network: a guest could then reach the office and the VPN's devices without a key. Where the
 switch was off, the machine routed nothing. So it now forwards only what `isolation_table` lists.
 
-A container cannot set the switch, so scripts/prepare-host does that on its host. It also loads a
-table of that name at each boot, which the daemon replaces with its own when it starts.
+A container cannot set the switch, so scripts/prepare-host does that on its host. It also loads the
+table at each boot, without any tunnel, and the daemon replaces it with its own when it starts.
 
 Like the switch, the table stays until a reboot. It is made from records in /run, so that all
 daemons of a machine want the same table, and none takes another's tunnel out of it.
@@ -99,6 +99,13 @@ def is_wanted(version: int) -> bool:
     """
     is_ours = records.forwarding_record(version).exists() or is_prepared(version)
     return (is_ours or bool(IsolationTable(version).describe())) and not _is_router(version)
+
+
+def has_table() -> bool:
+    """Return whether the kernel has either table. Without nftables, it has none."""
+    with suppress(OSError):
+        return any(IsolationTable(version).describe() for version in SWITCHES)
+    return False
 
 
 def is_missing(version: int) -> bool:

@@ -190,7 +190,11 @@ class Gateways:
 
         Call it for each tunnel, even if it is no gateway, and before `open`.
         """
-        if self._isolation.note_tunnel(interface, networks) and self._forwards.is_set():
+        if not self._isolation.note_tunnel(interface, networks):
+            return
+        if isolation.has_table():  # It may be another daemon's, or the one from the boot.
+            self._forwards.set()
+        if self._forwards.is_set():
             self._isolation_due.set()  # The wait may end before it is this commit's turn.
             with self._clock.deadline_scope(self._clock.now() + OPEN_SECONDS):
                 await self._in_order(self._restore_isolation)
