@@ -324,6 +324,7 @@ class Node:
             met=mesh.met,
             shown_by=mesh.shown_by,
             services=lambda: self.services,
+            switchover_lock=self._switchover_lock,
             stalled=lambda: self.member_health.stalled,
             features=settings.features,
             dead_after_seconds=settings.dead_peer_cleanup,

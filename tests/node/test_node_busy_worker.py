@@ -6,7 +6,9 @@ from attrs import evolve
 
 from nefia.api.remarks.faults import WorkerAwaitsJobs
 from nefia.base.errors import Conflict
+from nefia.node.placement.leadership_transfer import LeadershipTransfer
 from nefia.node.switchover_lock import SwitchoverLock
+from nefia.raft.timing import first_of_next_epoch
 from nefia.state.restore import encode_step, steps
 from tests.node.job_site import APP, IP, JOB_SECONDS, WORKER, Site, waiting
 
@@ -66,8 +68,17 @@ async def test_a_restore_interrupts_the_jobs(nodes, nursery):
     assert site.on_n1["job"].life.term > term
 
 
-@pytest.mark.release
-async def test_a_restore_that_ends_the_wait_of_a_switchover_blames_no_service(nodes, nursery):
+@pytest.mark.parametrize("delay", [0, 0.3], ids=["at once", "the services stop first"])
+async def test_a_restore_that_ends_the_wait_of_a_switchover_blames_no_service(
+    nodes, nursery, monkeypatch, delay
+):
+    require_successor = LeadershipTransfer.require_successor
+
+    async def slow_check(transfer, *arguments, **keywords):
+        await transfer.replica.until(lambda: transfer.replica.raft.leader is None, delay)
+        return await require_successor(transfer, *arguments, **keywords)
+
+    monkeypatch.setattr(LeadershipTransfer, "require_successor", slow_check)
     site, call = await waiting(nodes, nursery)
 
     await restore(nodes)
@@ -76,6 +87,7 @@ async def test_a_restore_that_ends_the_wait_of_a_switchover_blames_no_service(no
     assert site.on_n1["job"].interruptions == 1
     assert call.result["cut_short_by"] == "another state was restored"
     assert site.running_on() == {"ip": "n2", "app": "n2", "job": "n2"}
+    assert nodes.up["n2"].raft.term >= first_of_next_epoch(1)
 
 
 @pytest.mark.parametrize("target", ["n2", "n3"])

@@ -24,6 +24,7 @@ from nefia.node.cluster import followers
 from nefia.node.cluster.membership import require_quorum_without
 from nefia.node.leader_services import LeaderServices, stand_down_without_jobs
 from nefia.node.replication.replica import Replica
+from nefia.node.switchover_lock import SwitchoverLock
 from nefia.raft.configuration import MET, MOVED, REMOVED, Configuration, Member, Note
 from nefia.raft.core import Raft
 from nefia.raft.timing import first_of_epoch
@@ -49,6 +50,7 @@ class MemberReconciler:
     shown_by: Callable[[str], PeerCertificate | None]
     """Returns the certificate that a member has presented."""
     services: Callable[[], LeaderServices]
+    switchover_lock: SwitchoverLock
     stalled: Callable[[], frozenset[str]]
     """Returns the members whose disks have stalled. They may be silent, but are not dead."""
     features: int
@@ -73,6 +75,9 @@ class MemberReconciler:
             if self._epoch_is_due:
                 # The restore has ended the jobs' leases, and the store refuses their term.
                 await stand_down_without_jobs(self.services(), StateRestored())
+                # A switchover that has waited for the jobs goes on now, and an election would make
+                # it fail. If it succeeds, the next leader begins the epoch.
+                await self.switchover_lock.until_released()
                 self.replica.post(self._begin_epoch)
 
     @property
