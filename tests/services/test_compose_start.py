@@ -91,6 +91,13 @@ def step_words(step) -> tuple[str, ...]:
     return getattr(step, "argv", ())
 
 
+def test_compose_expands_no_dollar_sign_in_what_nefia_adds():
+    part = started_part(start_of(SHOP, {}, NEFIA_SOCKET="/run/$HOME/${x}/service.sock"))
+    assert part["environment"]["NEFIA_SOCKET"] == "/run/$$HOME/$${x}/service.sock"
+    [mount] = part["volumes"]
+    assert mount["source"] == mount["target"] == "/run/$$HOME/$${x}"
+
+
 def test_each_container_gets_the_socket_of_a_grant():
     part = started_part(start_of(SHOP, {}, NEFIA_SOCKET="/run/shop/service.sock"))
     assert part["environment"]["NEFIA_SOCKET"] == "/run/shop/service.sock"
