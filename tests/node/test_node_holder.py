@@ -9,6 +9,7 @@ from attrs import evolve
 from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.raft.leader_preference import best_first
 from nefia.services.checks.health import Health
+from tests.node.configurations import configure
 from tests.node.data_site import NAMES, PLAIN, ROWS, SHOP, DataSite
 from tests.node.simulated import at_once
 
@@ -49,8 +50,13 @@ async def pinned(nursery, *services, features=None):
     return site
 
 
-def break_service(site, node, name):
+def stub_of(site, node, name):
     [stub] = [each for each in site.guards[node].services if each.config.name == name]
+    return stub
+
+
+def break_service(site, node, name):
+    stub = stub_of(site, node, name)
     stub.broken = "it cannot"
     stub.fail()
 
@@ -87,6 +93,19 @@ async def test_yield_leaves_the_holder(nursery):
     site = await pinned(nursery, SHOP, YIELDING)
     break_service(site, "n1", "plain")
     await site.until(lambda: has_left(site, "n1"), 5)
+
+
+@pytest.mark.release
+async def test_a_yielding_service_that_fails_everywhere_leaves_the_data_in_service(nursery):
+    site = await pinned(nursery, SHOP, YIELDING)
+    for node in ("n2", "n3"):
+        stub_of(site, node, "plain").broken = "it cannot"
+    break_service(site, "n1", "plain")
+    await trio.sleep(5)
+    assert all(stub_of(site, node, "plain").tenures for node in NAMES), "each node has tried"
+    moves_so_far = moves(site)
+    await trio.sleep(40)  # The others are no longer suspect by then.
+    assert (site.running(), moves(site)) == ({"shop": "n1"}, moves_so_far)
 
 
 @pytest.mark.parametrize("service", [PLAIN, YIELDING], ids=["auto", "yield"])
@@ -159,3 +178,12 @@ async def test_a_witness_knows_the_holder_although_it_has_no_services(nursery):
     await site.until(lambda: site.running() == {"shop": "n2", "plain": "n2"})
     await trio.sleep(1)
     assert best_first(NAMES, site.up["n3"].raft.eligibility) == ["n2", "n1", "n3"]
+
+
+async def test_the_services_return_to_a_holder_whose_configuration_differs(nursery):
+    site = await pinned(nursery, SHOP, PLAIN)
+    await site.ask("n1", "drain", id="n1", force=True)
+    await site.until(lambda: has_left(site, "n1"))
+    await configure(site, n1={"pool": "old"}, n2={"pool": "new"}, n3={"pool": "new"})
+    await site.ask(site.leader, "resume", id="n1")
+    await site.until(lambda: site.running() == ON_HOLDER, 5)

@@ -82,6 +82,31 @@ def test_a_slow_leader_resigns_for_a_witness_only_if_a_fit_server_has_recovered(
     assert decision(FIT, Voter("c", FIT, offers=SUSPECT.fitness), **slow) == NOBODY
 
 
+def test_the_holder_of_data_resigns_for_a_stalled_disk_but_not_for_a_slow_one():
+    holder = Eligibility(holds_data=True)
+    quick = Voter("b", FIT, offers=FIT.fitness)
+    assert decision(holder, quick, failure=STALLED).to == quick
+    assert decision(holder, quick, failure=STALLED, is_only_slow=True) == NOBODY
+
+
+@pytest.mark.parametrize(("seconds_ago", "seconds"), [(3599, NEVER), (3600, 0)])
+def test_the_holder_of_data_yields_only_to_a_voter_without_strikes(seconds_ago, seconds):
+    holder = evolve(SUSPECT, holds_data=True)
+    voter = Voter("b", FIT, strikes=strikes(1, seconds_ago))
+    assert wait(holder, voter, has_yielded=True) == seconds
+
+
+@pytest.mark.parametrize(
+    ("leader", "has_yielded", "seconds"),
+    [(SUSPECT, True, 0), (SUSPECT, False, 15), (FIT, True, 15)],
+)
+def test_the_holder_returns_at_once_if_a_service_yields_here_too(leader, has_yielded, seconds):
+    leader = Voter("a", leader, strikes=Strikes(1, NOW_MS, NOW_MS + (leader is SUSPECT)))
+    holder = evolve(SUSPECT, holds_data=True)
+    voter = Voter("b", holder, strikes=Strikes(1, NOW_MS, NOW_MS + 1), steady_seconds=0)
+    assert wait(leader, voter, has_yielded=has_yielded) == seconds
+
+
 def test_a_leader_that_cannot_commit_begins_no_switchover():
     leader = Voter("a", LINK_DOWN, obstacle=causes.NoWorkingMajority("a"))
     assert decision(leader, Voter("b", FIT), onward="b") == Stay()

@@ -232,6 +232,8 @@ class LeadershipTransfer:
 
     def _require_no_drift(self, target: str) -> None:
         raft = self.replica.raft
+        if raft.eligibility.get(target, UNKNOWN).holds_data:
+            return  # For the services with data, no other node is a choice.
         # A voter that answers counts although it lags for a moment.
         others = sorted(followers.eligible(raft, self.clock.now(), 0) - {raft.node_id})
         without_drift = [e for e in others if not raft.eligibility.get(e, UNKNOWN).drift]

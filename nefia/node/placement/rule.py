@@ -78,7 +78,11 @@ def _successors_of_slow_leader(picture: Picture, voters: list[Voter]) -> list[Vo
 
     Its services run and its changes commit, which is better than a quick server whose link may
     still flap. So it takes a server that is fit, and has recovered from any recent strike.
+
+    The holder of data stays, since quicker changes are not worth an outage of its services.
     """
+    if picture.leader.eligibility.holds_data:
+        return []
     recovered = [voter for voter in voters if _has_recovered(voter, picture.now_ms)]
     if not any(voter.eligibility.ability is Ability.FIT for voter in recovered):
         return []
@@ -206,18 +210,20 @@ def _stays_with_data(picture: Picture, voter: Voter) -> bool:
     """The leader holds data, so a move stops some services for certain.
 
     Only a check that the voter passes is worth that, or `on_failure: yield`. A priority is not, and
-    nor is the mere chance that a failed service works elsewhere.
+    nor is the mere chance that a failed service works elsewhere. A service that yields may fail on
+    every node, so it tries a voter again only once that voter's strikes have expired.
     """
     leader = picture.leader.eligibility
-    return (
-        leader.holds_data and not picture.has_yielded and voter.eligibility.health <= leader.health
-    )
+    if not leader.holds_data or voter.eligibility.health > leader.health:
+        return False
+    return not picture.has_yielded or voter.strikes.counted(picture.now_ms) > 0
 
 
 def _wait_for_holder(picture: Picture, voter: Voter) -> float:
     """The voter holds data, for which some services wait. A move interrupts all the others.
 
-    So after a planned absence it returns at once, but after a failure it has to prove itself.
+    So after a planned absence it returns at once, but after a failure it has to prove itself. That
+    wait gains nothing if a service has just yielded on this leader too.
     """
     holder = voter.eligibility
     if not holder.holds_data or holder.ability < Ability.UNFIT:
@@ -225,6 +231,8 @@ def _wait_for_holder(picture: Picture, voter: Voter) -> float:
     if holder.health < picture.leader.eligibility.health:
         return NEVER
     if not voter.strikes.counted(picture.now_ms):
+        return NOW
+    if picture.has_yielded and picture.leader.strikes.suspect_until_ms > picture.now_ms:
         return NOW
     return _wait_until_steady(voter, _limited_delay(picture, voter))
 
