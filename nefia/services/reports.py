@@ -84,10 +84,17 @@ class Reports:
             return RETRY  # No other node has its data.
         if each.service.config.on_failure:
             return each.service.config.on_failure
-        # A task may kill its worker on any node, and a move would interrupt the others' clients.
-        if each.is_worker and not all(it.is_worker for it in self._supervisor().vital):
-            return RETRY
-        return AUTO
+        return RETRY if each.is_worker and self._would_move_only_harm(each) else AUTO
+
+    def _would_move_only_harm(self, worker: Supervised) -> bool:
+        """A task may kill its worker on any node, and a move would interrupt the others' clients.
+
+        But a service that waits for the worker has no clients here, and may get them elsewhere.
+        """
+        supervisor = self._supervisor()
+        if all(each.is_worker for each in supervisor.vital):
+            return False
+        return all(each.is_worker for each in supervisor.waiting_for(worker))
 
     async def _move_on_failure(self) -> None:
         records = self._node.placement.records

@@ -931,6 +931,11 @@ class Supervisor:
         while self._to_start.is_due(each):
             await self._advanced.wait()
 
+    def waiting_for(self, broken: Supervised) -> list[Supervised]:
+        """Return the services that do not start because they need this one."""
+        wanted = (each for each in self.vital if each.is_wanted)
+        return [each for each in wanted if self._to_start.cause_of_wait(each) is broken]
+
     def why_not_launched(self, each: Supervised) -> str:
         """Name the broken service, if any, for which this one waits."""
         if each.phase is Phase.BLOCKED and (provider := self._missing_provider(each)):

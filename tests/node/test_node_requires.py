@@ -206,6 +206,28 @@ async def test_a_broken_worker_moves_only_workers_by_default(nodes, nursery, ser
     assert leaders(site.services) == (["n1", "n2"] if moves else ["n1"])
 
 
+@pytest.mark.parametrize(
+    ("app", "moves"),
+    [
+        (evolve(APP, requires=("job",)), True),
+        (evolve(APP, files=("/srv/shop",)), True),
+        (evolve(APP, files=("/srv/shop",), finishes_jobs=True), False),
+    ],
+    ids=["by requires", "by its files", "only another worker"],
+)
+async def test_a_broken_worker_moves_the_service_that_waits_for_it(nodes, nursery, app, moves):
+    configs = IP, evolve(WORKER, files=("/srv/shop",)), app
+
+    def new_guard(name, *arguments):
+        return GuardOfBroken({"job"} if name == "n1" else set(), configs, name, *arguments)
+
+    services = ServiceCluster(nodes, nursery, names=(), new_guard=new_guard)
+    await nodes.form("n1", "n2", "n3")
+    await trio.sleep(5)
+    running = {life.service: life.node for life in services.lives.running()}
+    assert running == ({"ip": "n2", "job": "n2", "app": "n2"} if moves else {"ip": "n1"})
+
+
 # Any list, through any events.
 
 

@@ -151,7 +151,7 @@ class ServiceBase:
             "`yield` makes the leader switch over to another node. `auto` switches over after "
             "three failures in a row, to each node once for each configuration, and then acts like "
             "`retry`. For a [worker](../guides/services.md#workers) beside a service that is no "
-            "worker, the default is `retry`.",
+            "worker, the default is `retry`, unless such a service waits for the worker's start.",
         ),
     )
     requires: tuple[str, ...] | None = field(
