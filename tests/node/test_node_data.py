@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 from functools import partial
+from itertools import count
 from random import Random
 from unittest.mock import AsyncMock, patch
 
@@ -438,6 +439,24 @@ async def test_a_share_that_hangs_is_a_fault_and_ends_nothing(behind_hook):
     await trio.sleep(1.5)
     assert behind_hook.codes("n1") == set()
     assert starts_of_files(behind_hook) == ["n1"]
+
+
+@pytest.mark.parametrize("looks", [1, 2])
+async def test_no_service_starts_after_any_look_has_missed_its_token(behind_hook, looks):
+    machine = behind_hook.machines["n1"]
+    has_mark = machine.has_mark
+    looks_of_start = count(1)
+
+    async def unmount_during_start(place, token):
+        is_start = trio.lowlevel.current_task().name.endswith("_supervise")
+        if is_start and next(looks_of_start) == looks:
+            machine.is_mounted = False
+        return await has_mark(place, token)
+
+    machine.has_mark = unmount_during_start
+    behind_hook.up["n1"].node.services.restart("files")
+    await behind_hook.until(lambda: behind_hook.running().get("files") in ("n2", "n3"))
+    assert behind_hook.violations == []
 
 
 async def test_a_start_fails_as_soon_as_its_share_has_gone(behind_hook):

@@ -42,9 +42,10 @@ async def test_a_directory_keeps_its_identity_until_it_is_replaced(tmp_path):
     assert await reader.identity_of(place) != first
 
 
-async def test_a_machine_without_free_watches_gives_no_error(tmp_path, monkeypatch):
+@pytest.mark.parametrize("code", [errno.ENOSPC, errno.EACCES], ids=["no free watch", "mode 0711"])
+async def test_a_directory_that_cannot_be_watched_gives_no_error(tmp_path, monkeypatch, code):
     def refuse(*_):
-        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        raise OSError(code, os.strerror(code))
 
     monkeypatch.setattr(linux, "inotify_add_watch", refuse)
     assert directories.identity_of(Place(str(tmp_path), is_shared=False)) is None

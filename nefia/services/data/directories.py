@@ -162,7 +162,8 @@ def identity_of(place: Place) -> int | None:
     would prevent that, but would make `umount` fail. An inotify watch holds the inode just as a
     Landlock rule does, and its number is never used again.
 
-    Returns None if other programs have used up inotify, which must not keep a service down.
+    Returns None if other programs have used up inotify, or if a share may be searched but not read.
+    Neither must keep a service down.
     """
 
     def watch(directory: int) -> int:
@@ -171,7 +172,7 @@ def identity_of(place: Place) -> int | None:
     try:
         return _in_share(place.path, watch)
     except OSError as error:
-        if error.errno in (errno.EMFILE, errno.ENOSPC):
+        if error.errno in (errno.EMFILE, errno.ENOSPC, errno.EACCES):
             return None
         raise
 

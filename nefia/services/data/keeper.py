@@ -121,8 +121,7 @@ class DataKeeper(DataSource):
             disk=self.disk,
             record_of=self.record_of,
         )
-        await watch.look()
-        return watch.unreadable
+        return await watch.first_look()
 
     def obstacle(self, name: str) -> str:
         if isinstance(self._refusals.get(name), DataLeft) and not self._left(name):

@@ -44,6 +44,16 @@ class DataWatch:
         self._identities: dict[Place, int] = {}
         """What each directory was at the first look."""
 
+    async def first_look(self) -> DataMissing | None:
+        """Note what each directory is. Return a fault unless all of them have answered well."""
+        for place in self._places:
+            try:
+                if await self._loss_of(place):
+                    return self._missing(place)
+            except NefiaError as error:
+                return self._missing(place, error.message)
+        return None
+
     async def look(self) -> str:
         """Return why the service must not go on, or "" if nothing shows that."""
         unreadable = None
@@ -52,7 +62,7 @@ class DataWatch:
                 if loss := await self._loss_of(place):
                     return loss
             except NefiaError as error:
-                unreadable = DataMissing(self._service, self._node_id, place.path, error.message)
+                unreadable = self._missing(place, error.message)
         self.unreadable = unreadable
         return ""
 
@@ -76,8 +86,11 @@ class DataWatch:
         if self._record_of(place.path) != record:
             return ""  # An `accept` has replaced the token meanwhile.
         if not has_mark:
-            return DataMissing(self._service, self._node_id, place.path).fact()
+            return self._missing(place).fact()
         identity = await self._disk.identity_of(place)
         if identity is not None and self._identities.setdefault(place, identity) != identity:
             return f"{place.path} was replaced or mounted again after the start of {self._service}"
         return ""
+
+    def _missing(self, place: Place, error: str = "") -> DataMissing:
+        return DataMissing(self._service, self._node_id, place.path, error)
