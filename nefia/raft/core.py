@@ -34,7 +34,7 @@ from nefia.raft.effects import (
     Superseded,
 )
 from nefia.raft.election import Election
-from nefia.raft.entries import EMPTY_BASE, Entry, HardState, Payload, SnapshotMeta
+from nefia.raft.entries import EMPTY_BASE, Entry, EntryId, HardState, Payload, SnapshotMeta
 from nefia.raft.follower import Follower
 from nefia.raft.lapse import Lapse
 from nefia.raft.leader import Leader
@@ -388,13 +388,13 @@ class Raft:
         if self.log.term_at(index) == term:
             self.advance_commit(index)
 
-    def extend(self, now: float, end: tuple[int, int], entries: Sequence[Entry]) -> bool:
-        """Append entries that follow `end`, an index and its term, in another member's log.
+    def extend(self, now: float, end: EntryId, entries: Sequence[Entry]) -> bool:
+        """Append entries that follow `end` in another member's log.
 
         Returns False if the log does not end there, or if its end has been checked meanwhile.
         """
         is_due = self._advance_clock(now) and self.repair.tail_unchecked
-        if not is_due or end != (self.log.last_index, self.log.last_term):
+        if not is_due or end != self.log.end:
             return False
         self.log.append(entries)
         self.durability.log_changed(entries[0].index)

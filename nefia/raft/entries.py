@@ -15,6 +15,17 @@ ENTRY_OVERHEAD_BYTES = 64
 """The size charged for an entry besides its payload, wherever bytes are limited."""
 
 
+@frozen(order=True)
+class EntryId:
+    """Identifies an entry: logs that both have it are equal up to it (paper 5.3).
+
+    Of two logs, the one whose last entry has the larger id is more up to date (paper 5.4.1).
+    """
+
+    term: int
+    index: int
+
+
 @frozen
 class Entry:
     """One log entry. `index` counts from 1, and `term` is that of the leader that created it."""
@@ -56,9 +67,9 @@ class RepairState:
         return self.index == 0
 
     @property
-    def place(self) -> tuple[int, int]:
-        """The (term, index) of the last entry. Such pairs compare as logs do (paper 5.4.1)."""
-        return self.term, self.index
+    def end(self) -> EntryId:
+        """The last entry that the log had."""
+        return EntryId(self.term, self.index)
 
 
 @frozen
@@ -111,11 +122,11 @@ class Gap:
 
     first: int
     """The index of the first missing entry."""
-    place: tuple[int, int]
-    """The (index, term) of the last entry that the log had."""
-    behind: tuple[int, int]
-    """The (index, term) of the first known entry after the gap, or `place` if there is none. A
-    member that has this entry also has the missing ones (log matching, paper 5.3)."""
+    end: EntryId
+    """The last entry that the log had."""
+    behind: EntryId
+    """The first known entry after the gap, or `end` if there is none. A member that has this entry
+    also has the missing ones (log matching, paper 5.3)."""
 
 
 @frozen

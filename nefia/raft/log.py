@@ -8,7 +8,7 @@ from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 
 from nefia.raft.configuration import Configuration
-from nefia.raft.entries import Entry, SnapshotMeta, size_of
+from nefia.raft.entries import Entry, EntryId, SnapshotMeta, size_of
 
 MEMORY_BYTES = 16 * 1024 * 1024
 """The amount of durable, applied entries kept in memory for followers that lag a little."""
@@ -67,6 +67,10 @@ class Log:
         term = self.term_at(self.last_index)
         assert term is not None
         self.last_term = term
+
+    @property
+    def end(self) -> EntryId:
+        return EntryId(self.last_term, self.last_index)
 
     @property
     def base_term(self) -> int:

@@ -34,7 +34,7 @@ from random import Random
 from attrs import asdict, define, evolve, frozen
 
 from nefia.raft.effects import RepairFinished, RepairStarted
-from nefia.raft.entries import Corruption, Gap, HardState, RepairState
+from nefia.raft.entries import Corruption, EntryId, Gap, HardState, RepairState
 from nefia.raft.messages import AppendReply, InstallSnapshotReply, RepairComplete, RepairReply
 from nefia.raft.quorum import majority
 lazy from nefia.raft.core import Raft
@@ -60,10 +60,8 @@ def record_corruption(
     """
     before = hard_state.repair
     if isinstance(corruption, Gap) and (before is None or not before.has_amnesia):
-        index, term = corruption.place
-        if before is not None:
-            term, index = max((term, index), before.place)
-        return evolve(hard_state, repair=RepairState(generation, term, index))
+        end = corruption.end if before is None else max(corruption.end, before.end)
+        return evolve(hard_state, repair=RepairState(generation, end.term, end.index))
     term = max(hard_state.term, last_term)
     vote = hard_state.vote if term == hard_state.term else None
     return evolve(hard_state, term=term, vote=vote, repair=RepairState(generation))
@@ -73,8 +71,7 @@ def tail_gap(repair: RepairState | None, last_index: int) -> Gap | None:
     """Return the gap at the end of a log that now ends at `last_index`, if `repair` shows one."""
     if repair is None or repair.index <= last_index:
         return None
-    place = repair.index, repair.term
-    return Gap(last_index + 1, place, place)
+    return Gap(last_index + 1, end=repair.end, behind=repair.end)
 
 
 @define
@@ -132,7 +129,7 @@ class SelfRepair:
         if self.tail_unchecked:
             return False
         repair = self._raft.hard_state.repair
-        had = repair is None or (last_term, last_index) >= repair.place
+        had = repair is None or EntryId(last_term, last_index) >= repair.end
         return had and self._raft.log.is_up_to_date(last_index, last_term)
 
     def persisted(self) -> None:
@@ -141,7 +138,7 @@ class SelfRepair:
         if repair is None or repair.has_amnesia:
             return
         durable_index = self._raft.durability.durable_index
-        if (log.term_at_or_before(durable_index), durable_index) >= repair.place:
+        if EntryId(log.term_at_or_before(durable_index), durable_index) >= repair.end:
             self._raft.finish_repair()
 
     def snapshot_installed(self) -> None:

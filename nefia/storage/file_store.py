@@ -19,7 +19,7 @@ from nefia.base import errors
 from nefia.base.clock import NodeClock, TrioNodeClock, sleep, tick
 from nefia.migrations.log_format3.migration import migrate_if_needed
 from nefia.raft.effects import Write
-from nefia.raft.entries import Entry, Loss
+from nefia.raft.entries import Entry, EntryId, Loss
 from nefia.storage import files
 from nefia.storage.commit_mark import MarkWriter, read_mark
 from nefia.storage.interface import LOW_BYTES, NO_MARK, DiskSpace, Ended, Identity, Mark, Stored
@@ -233,12 +233,12 @@ class FileStore:
     async def salvageable(self) -> Sequence[Entry]:
         return await self._do(self._reader, self._files.salvageable)
 
-    async def set_aside_after(self, place: tuple[int, int], limit_bytes: int) -> tuple[Entry, ...]:
-        read = partial(self._files.set_aside_after, place, limit_bytes)
+    async def set_aside_after(self, entry: EntryId, limit_bytes: int) -> tuple[Entry, ...]:
+        read = partial(self._files.set_aside_after, entry, limit_bytes)
         return await self._do(self._reader, read)
 
-    async def term_before(self, place: tuple[int, int]) -> int | None:
-        return await self._do(self._reader, partial(self._files.term_before, place))
+    async def term_before(self, entry: EntryId) -> int | None:
+        return await self._do(self._reader, partial(self._files.term_before, entry))
 
     async def join(self, cluster_id: str, lineage: str = "") -> None:
         if self.identity.cluster_id == cluster_id:

@@ -17,7 +17,7 @@ from attrs import frozen
 from nefia.api.remarks.node import LostEntries
 from nefia.raft.configuration import Configuration
 from nefia.raft.effects import Write
-from nefia.raft.entries import Corruption, Entry, HardState, Loss, SnapshotMeta
+from nefia.raft.entries import Corruption, Entry, EntryId, HardState, Loss, SnapshotMeta
 from nefia.storage.snapshot.interface import SnapshotStore
 
 LOW_BYTES = 1024**3
@@ -182,18 +182,17 @@ class LogStore(Protocol):
         """Return the next missing entries that a set-aside log still has, for `fill`."""
         ...
 
-    async def set_aside_after(self, place: tuple[int, int], limit_bytes: int) -> tuple[Entry, ...]:
+    async def set_aside_after(self, entry: EntryId, limit_bytes: int) -> tuple[Entry, ...]:
         """Read from the newest set-aside log. This sets nothing aside.
 
-        Returns the entries that follow `place`, which is an index and its term. They are limited as
-        in `read`, and there may be none.
+        Returns the entries that follow `entry`. They are limited as in `read`, and may be none.
         """
         ...
 
-    async def term_before(self, place: tuple[int, int]) -> int | None:
+    async def term_before(self, entry: EntryId) -> int | None:
         """Return the term of the gap's last entry, or None if no set-aside log tells it.
 
-        `place` is the index and term of the first known entry after the gap (`Gap.behind`).
+        `entry` is the first known entry after the gap (`Gap.behind`).
         """
         ...
 

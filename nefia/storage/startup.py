@@ -80,12 +80,7 @@ async def record_found_corruption(store: LogStore, random: Random) -> None:
     corruption, before = stored.corruption, stored.hard_state.repair
     if corruption is None:
         return
-    # `RepairState.place` is (term, index), whereas `Gap.place` is (index, term).
-    if (
-        isinstance(corruption, Gap)
-        and before is not None
-        and before.place >= corruption.place[::-1]
-    ):
+    if isinstance(corruption, Gap) and before is not None and before.end >= corruption.end:
         return  # Every start finds the gap again until it is filled.
     _log.error("log_damaged", what=describe(corruption))
     await store.write(Write(0, hard_state=_noted(stored, corruption, random)))

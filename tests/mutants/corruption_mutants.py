@@ -53,7 +53,7 @@ CORRUPTION_MUTANTS = (
         20,
         "a vote does not mind the gap",
         REPAIR,
-        "        had = repair is None or (last_term, last_index) >= repair.place\n",
+        "        had = repair is None or EntryId(last_term, last_index) >= repair.end\n",
         "        had = True\n",
         REPAIR_TESTS,
     ),

@@ -86,14 +86,14 @@ REPAIR_MUTANTS = (
     tested(
         "the end of a log is filled from another branch",
         GAPS,
-        "found.pop(0).term != end[1]:",
+        "found.pop(0).term != end.term:",
         "found.pop(0).term < 0:",
         f"{NODES}::test_entries_of_another_branch_do_not_fill_the_end_of_a_log",
     ),
     tested(
         "a snapshot inside a gap drops the entries behind the gap",
         LOG_INDEX,
-        "            conflicts = later[0].first_place[1] < place.term\n",
+        "            conflicts = later[0].start.term < place.term\n",
         "            conflicts = later[0].first_index > place.index + 1\n",
         "tests/storage/test_store_contract.py::test_a_snapshot_inside_a_gap_keeps_what_is_behind_the_gap",
     ),
@@ -128,7 +128,7 @@ REPAIR_MUTANTS = (
     tested(
         "replaced entries come back from a log that was set aside",
         LOG_INDEX,
-        " and run.term_at(through[0]) == through[1]:",
+        " and run.term_at(through.index) == through.term:",
         ":",
         f"{FILES}::test_replaced_entries_of_an_older_log_are_not_taken_back",
     ),

@@ -5,7 +5,16 @@ import pytest
 from nefia.base.errors import PeerUnreachable, WouldLoseQuorum
 from nefia.raft.core import Raft
 from nefia.raft.effects import RepairFinished, RepairStarted
-from nefia.raft.entries import Amnesia, Corruption, Entry, Gap, HardState, RepairState, SnapshotMeta
+from nefia.raft.entries import (
+    Amnesia,
+    Corruption,
+    Entry,
+    EntryId,
+    Gap,
+    HardState,
+    RepairState,
+    SnapshotMeta,
+)
 from nefia.raft.messages import (
     AppendEntries,
     AppendReply,
@@ -40,8 +49,7 @@ def restarted(cluster: Cluster, node_id: str, keep: int, corruption: Corruption 
 
 
 def gap_behind(raft: Raft, keep: int) -> Gap:
-    position = (raft.log.last_index, raft.log.last_term)
-    return Gap(keep + 1, position, position)
+    return Gap(keep + 1, end=raft.log.end, behind=raft.log.end)
 
 
 def leading(cluster: Cluster, node_id: str, commands: int = 3) -> Raft:
@@ -55,20 +63,24 @@ def leading(cluster: Cluster, node_id: str, commands: int = 3) -> Raft:
 
 
 def test_a_gap_records_the_last_position_and_keeps_term_and_vote() -> None:
-    state = record_corruption(HardState(5, "b", 1000), Gap(3, (9, 4), (7, 4)), 2, 1)
+    state = record_corruption(
+        HardState(5, "b", 1000), Gap(3, EntryId(term=4, index=9), EntryId(term=4, index=7)), 2, 1
+    )
     assert state == HardState(5, "b", 1000, RepairState(1, term=4, index=9))
 
 
 def test_a_second_gap_does_not_lower_the_position() -> None:
     state = HardState(5, repair=RepairState(1, term=4, index=9))
-    assert record_corruption(state, Gap(3, (11, 3), (11, 3)), 2, 2).repair == RepairState(
-        2, term=4, index=9
-    )
+    assert record_corruption(
+        state, Gap(3, EntryId(term=3, index=11), EntryId(term=3, index=11)), 2, 2
+    ).repair == RepairState(2, term=4, index=9)
 
 
 def test_a_gap_does_not_end_amnesia() -> None:
     state = HardState(5, repair=RepairState(1))
-    assert record_corruption(state, Gap(3, (9, 4), (9, 4)), 2, 2).repair == RepairState(2)
+    assert record_corruption(
+        state, Gap(3, EntryId(term=4, index=9), EntryId(term=4, index=9)), 2, 2
+    ).repair == RepairState(2)
 
 
 def test_a_forgotten_term_is_no_older_than_the_log() -> None:
@@ -479,7 +491,7 @@ def test_a_halted_node_is_changed_by_nothing_that_it_learns() -> None:
     raft.compact(now, raft.applied_index)
     raft.snapshot_fetched(now, SnapshotMeta(index + 5, term + 1, members("abc"), 1))
     raft.fetched(now, "b", [Entry(raft.applied_index + 1, term, b"late")])
-    assert not raft.extend(now, (index, term), [Entry(index + 1, term, b"more")])
+    assert not raft.extend(now, EntryId(term, index), [Entry(index + 1, term, b"more")])
 
     assert (raft.hard_state, raft.commit_index, raft.log.base_index, raft.log.last_index) == before
     effects = raft.take()

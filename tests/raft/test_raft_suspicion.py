@@ -5,7 +5,7 @@ from contextlib import suppress
 import pytest
 
 from nefia.raft.durability import MAX_WITHHELD_MESSAGES, Durability
-from nefia.raft.entries import Gap, HardState, RepairState
+from nefia.raft.entries import EntryId, Gap, HardState, RepairState
 from nefia.raft.log import Log
 from nefia.raft.messages import HeartbeatReply
 from nefia.raft.repair import tail_gap
@@ -48,7 +48,11 @@ def test_a_node_has_been_without_a_leader_for_long_after_ten_timeouts(now, is_lo
 @pytest.mark.parametrize(
     ("repair", "last_index", "gap"),
     [
-        (RepairState(1, term=3, index=9), 8, Gap(9, (9, 3), (9, 3))),
+        (
+            RepairState(1, term=3, index=9),
+            8,
+            Gap(9, EntryId(term=3, index=9), EntryId(term=3, index=9)),
+        ),
         (RepairState(1, term=3, index=9), 9, None),
         (RepairState(1), 0, None),
         (None, 0, None),

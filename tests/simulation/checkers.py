@@ -15,7 +15,7 @@ from attrs import define, field, frozen
 from nefia.raft.configuration import Configuration
 from nefia.raft.core import Raft
 from nefia.raft.effects import Effects, ReadReady, Role
-from nefia.raft.entries import Entry, HardState, Payload, RepairState
+from nefia.raft.entries import Entry, EntryId, HardState, Payload, RepairState
 from nefia.raft.messages import (
     AppendEntries,
     AppendReply,
@@ -500,7 +500,7 @@ class Checkers:
         """The entries that a voter has lost still count against a candidate (paper 5.4.1)."""
         if repair := node.disk.hard_state.repair:
             require(
-                self._candidacies[ballot, candidate] >= repair.place,
+                EntryId(*self._candidacies[ballot, candidate]) >= repair.end,
                 f"{node.id} votes for {candidate}, whose log is older than its own was",
             )
 

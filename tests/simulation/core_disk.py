@@ -5,7 +5,7 @@ from random import Random
 from attrs import define, evolve, field, frozen
 
 from nefia.raft.effects import Write
-from nefia.raft.entries import Amnesia, Corruption, Entry, Gap, HardState, SnapshotMeta
+from nefia.raft.entries import Amnesia, Corruption, Entry, EntryId, Gap, HardState, SnapshotMeta
 from nefia.raft.log import Log
 from nefia.raft.repair import record_corruption
 from tests.raft.disk import Disk
@@ -70,15 +70,15 @@ class SimulatedDisk(Disk):
 
     def lose_entries(self, random: Random) -> None:
         """Lose a suffix of the log. The term, the vote and the log's former end stay known."""
-        position = (self.last_index, self.term_at(self.last_index) or 0)
+        position = EntryId(self.term_at(self.last_index) or 0, self.last_index)
         lost = self._cut(random)
         if lost and random.random() < 0.7:
             self.behind = lost[random.randrange(len(lost)) :]
-        behind = (self.behind[0].index, self.behind[0].term) if self.behind else position
+        behind = EntryId(self.behind[0].term, self.behind[0].index) if self.behind else position
         if isinstance(self.corruption, Amnesia):
             return
         if isinstance(self.corruption, Gap):
-            position = max(position, self.corruption.place, key=lambda p: (p[1], p[0]))
+            position = max(position, self.corruption.end)
         self.corruption = Gap(self.last_index + 1, position, behind)
 
     def forget(self, random: Random) -> None:

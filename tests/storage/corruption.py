@@ -21,7 +21,7 @@ import structlog
 
 from nefia.raft.configuration import Configuration, Member
 from nefia.raft.effects import Write
-from nefia.raft.entries import Amnesia, Entry, Gap, HardState, SnapshotMeta
+from nefia.raft.entries import Amnesia, Entry, EntryId, Gap, HardState, SnapshotMeta
 from nefia.storage.interface import Identity, Stored
 from nefia.storage.wal import log_files
 from nefia.storage.wal.format import BLOCK_BYTES, SECTOR_BYTES
@@ -272,11 +272,11 @@ def judge(case: Case, path: Path) -> str:
         return "forgotten"
     gap = found.corruption
     assert isinstance(gap, Gap)
-    assert gap.place == (sound.tail[-1].index, sound.tail[-1].term)
+    assert gap.end == EntryId(sound.tail[-1].term, sound.tail[-1].index)
     assert gap.first == found.last_index + 1
     assert found.tail == sound.tail[: len(found.tail)]
-    behind = sound.tail[gap.behind[0] - sound.first_index]
-    assert gap.behind == (behind.index, behind.term)
+    behind = sound.tail[gap.behind.index - sound.first_index]
+    assert gap.behind == EntryId(behind.term, behind.index)
     return "gap"
 
 

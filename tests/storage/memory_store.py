@@ -19,7 +19,16 @@ from nefia.base import errors
 from nefia.base.clock import NodeClock, sleep
 from nefia.raft.configuration import Configuration
 from nefia.raft.effects import Write
-from nefia.raft.entries import EMPTY_BASE, Corruption, Entry, Gap, HardState, Loss, SnapshotMeta
+from nefia.raft.entries import (
+    EMPTY_BASE,
+    Corruption,
+    Entry,
+    EntryId,
+    Gap,
+    HardState,
+    Loss,
+    SnapshotMeta,
+)
 from nefia.storage.interface import NO_MARK, DiskSpace, Ended, Identity, Mark, Stored
 from nefia.storage.loss_file import describe
 from nefia.storage.wal.reader import END_MISSING
@@ -83,11 +92,9 @@ class Disk:
         return self.entries[-1].index if self.entries else self.base_index
 
     @property
-    def last_place(self) -> tuple[int, int]:
-        """Index and term of the last entry."""
-        if self.entries:
-            return self.last_index, self.entries[-1].term
-        return (self.base.index, self.base.term) if self.base else (0, 0)
+    def end(self) -> EntryId:
+        last = self.entries[-1] if self.entries else self.base
+        return EntryId(last.term, last.index) if last else EntryId(0, 0)
 
     # Faults.
 
@@ -143,7 +150,9 @@ class Disk:
             return None
         last = (self.behind or self.lost)[-1]
         behind = self.behind[0] if self.behind else last
-        return Gap(self.lost[0].index, (last.index, last.term), (behind.index, behind.term))
+        return Gap(
+            self.lost[0].index, EntryId(last.term, last.index), EntryId(behind.term, behind.index)
+        )
 
     # For `MemoryStore`.
 
@@ -283,8 +292,8 @@ class MemoryStore:
         """Return the part of the corruption found at opening that is not yet repaired."""
         if not isinstance(self._corruption, Gap) or disk.lost:
             return disk.corruption or self._corruption
-        reached = self._corruption.place
-        if disk.last_place[::-1] >= reached[::-1]:
+        reached = self._corruption.end
+        if disk.end >= reached:
             return None
         return Gap(disk.last_index + 1, reached, reached)
 
@@ -348,20 +357,20 @@ class MemoryStore:
         await self.step()
         self._disk.fill(entries)
 
-    async def term_before(self, place: tuple[int, int]) -> int | None:
+    async def term_before(self, entry: EntryId) -> int | None:
         disk = await self._read_disk()
-        return next((each.term for each in disk.lost if each.index == place[0] - 1), None)
+        return next((each.term for each in disk.lost if each.index == entry.index - 1), None)
 
     async def salvageable(self) -> Sequence[Entry]:
         """Entries that this disk loses never come back."""
         await self._read_disk()
         return ()
 
-    async def set_aside_after(self, place: tuple[int, int], limit_bytes: int) -> tuple[Entry, ...]:
+    async def set_aside_after(self, entry: EntryId, limit_bytes: int) -> tuple[Entry, ...]:
         behind = (await self._read_disk()).behind
-        index, term = place
+        index = entry.index
         nearest = next((each for each in behind if each.index >= index), None)
-        if nearest is None or nearest.index > index + 1 or nearest.term != term:
+        if nearest is None or nearest.index > index + 1 or nearest.term != entry.term:
             return ()
         return tuple(each for each in behind if each.index > index)
 

@@ -10,7 +10,7 @@ import pytest
 
 from nefia.base import errors
 from nefia.raft.effects import Write
-from nefia.raft.entries import Entry, Gap, HardState, SnapshotMeta
+from nefia.raft.entries import Entry, EntryId, Gap, HardState, SnapshotMeta
 from nefia.storage import files
 from nefia.storage.interface import Identity, Stored
 from nefia.storage.wal import log_files
@@ -213,7 +213,9 @@ def test_a_long_log_is_copied_whole(path: Path, monkeypatch: pytest.MonkeyPatch)
     log = LogFiles(path)
     log.write(Write(1, HardState(1)))
     log.close()
-    assert LogFiles(path).corruption == Gap(2, place=(99, 1), behind=(3, 1))
+    assert LogFiles(path).corruption == Gap(
+        2, end=EntryId(term=1, index=99), behind=EntryId(term=1, index=3)
+    )
 
 
 @pytest.mark.parametrize("fails", [False, True], ids=["power cut", "failing disk"])

@@ -9,7 +9,7 @@ import trio.testing
 from nefia.base import errors
 from nefia.base.clock import TrioNodeClock
 from nefia.raft.effects import Write
-from nefia.raft.entries import Entry, Gap, HardState
+from nefia.raft.entries import Entry, EntryId, Gap, HardState
 from tests.storage.memory_store import Disk, MemoryStore, open_memory
 
 pytestmark = pytest.mark.slow
@@ -120,7 +120,7 @@ async def test_corrupt_entries_can_be_repaired() -> None:
         await store.write(one(index))
     await store.close()
     disk.spoil(2, 3)
-    assert disk.corruption == Gap(2, (5, 1), (4, 1))
+    assert disk.corruption == Gap(2, EntryId(term=1, index=5), EntryId(term=1, index=4))
     disk.restore_lost()
     assert disk.corruption is None
     assert (await (await opened(disk)).load(0)).last_index == 5

@@ -19,7 +19,7 @@ from nefia.base.errors import (
     unwrapped,
 )
 from nefia.raft.effects import Write
-from nefia.raft.entries import EMPTY_BASE, Entry, HardState
+from nefia.raft.entries import EMPTY_BASE, Entry, EntryId, HardState
 from nefia.state import codec
 from nefia.state.records import Task
 from nefia.storage import files
@@ -168,7 +168,7 @@ async def test_the_head_of_a_corrupt_frame_says_which_entry_is_lost(tmp_path: Pa
     await start(data_dir)
     store = await open_store(data_dir, "node-1")
     assert await store.term_before((await store.load(0)).corruption.behind) == 2
-    assert await store.term_before((LAST + 1, 4)) is None
+    assert await store.term_before(EntryId(term=4, index=LAST + 1)) is None
     await store.close()
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from nefia.raft.entries import Entry, Gap, SnapshotMeta
+from nefia.raft.entries import Entry, EntryId, Gap, SnapshotMeta
 from nefia.storage.wal.format import header_of
 from nefia.storage.wal.index import Location, LogIndex, Runs
 from tests.storage.sample_snapshots import MEMBERS
@@ -56,7 +56,7 @@ def test_a_snapshot_keeps_the_entries_behind_a_gap_unless_they_conflict(index, t
     ],
 )
 def test_entries_follow_a_known_entry_or_a_missing_one_of_their_own_term(index, term, following):
-    assert indexes(RUNS.spans_following(index, term)) == following
+    assert indexes(RUNS.spans_following(EntryId(term, index))) == following
 
 
 @pytest.mark.parametrize(
@@ -67,10 +67,10 @@ def test_entries_follow_a_known_entry_or_a_missing_one_of_their_own_term(index, 
         ("1122", None, []),
         ("11233", None, [6, 7, 8]),
         ("11222", None, []),
-        ("11233", (7, 3), [6, 7]),
-        ("11233", (8, 4), [6, 7, 8]),
-        ("11233", (8, 3), []),
-        ("11233", (9, 4), []),
+        ("11233", EntryId(term=3, index=7), [6, 7]),
+        ("11233", EntryId(term=4, index=8), [6, 7, 8]),
+        ("11233", EntryId(term=3, index=8), []),
+        ("11233", EntryId(term=4, index=9), []),
     ],
 )
 def test_a_copy_fills_a_gap_only_if_it_fits_at_both_ends(log, through, salvaged):
@@ -85,10 +85,18 @@ def test_a_snapshot_is_continued_by_entries_that_are_not_older(base_term, salvag
 @pytest.mark.parametrize(
     ("log", "reached", "gap"),
     [
-        ("112", (3, 2), None),
-        ("112", (4, 1), None),
-        ("112", (4, 2), Gap(4, (4, 2), (4, 2))),
-        ("1.22.3", (6, 3), Gap(2, (6, 3), (3, 2))),
+        ("112", EntryId(term=2, index=3), None),
+        ("112", EntryId(term=1, index=4), None),
+        (
+            "112",
+            EntryId(term=2, index=4),
+            Gap(4, EntryId(term=2, index=4), EntryId(term=2, index=4)),
+        ),
+        (
+            "1.22.3",
+            EntryId(term=3, index=6),
+            Gap(2, EntryId(term=3, index=6), EntryId(term=2, index=3)),
+        ),
     ],
 )
 def test_a_log_has_a_gap_unless_it_is_whole_and_as_new_as_it_once_was(log, reached, gap):

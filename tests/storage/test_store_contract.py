@@ -15,6 +15,7 @@ from nefia.raft.entries import (
     ENTRY_OVERHEAD_BYTES,
     Amnesia,
     Entry,
+    EntryId,
     Gap,
     HardState,
     RepairState,
@@ -292,11 +293,15 @@ async def test_the_log_goes_up_to_a_gap(backend: Backend) -> None:
     for _ in range(2):  # The entries behind the gap survive any restart.
         stored = await contents(store)
         assert (stored.tail, stored.last_index) == (commands(1, 3), 3)
-        assert stored.corruption == Gap(4, place=(9, 1), behind=(6, 1))
+        assert stored.corruption == Gap(
+            4, end=EntryId(term=1, index=9), behind=EntryId(term=1, index=6)
+        )
         await store.write(Write(1, hard_state=HardState(2, "node-1", repair=repair_state)))
         store = await reopened(backend, store)
     await store.fill(commands(4, 4))
-    assert (await contents(store)).corruption == Gap(5, place=(9, 1), behind=(6, 1))
+    assert (await contents(store)).corruption == Gap(
+        5, end=EntryId(term=1, index=9), behind=EntryId(term=1, index=6)
+    )
     store = await reopened(backend, store)
     await store.fill(commands(5, 7))
     for _ in range(2):
@@ -331,7 +336,11 @@ async def test_a_snapshot_that_reaches_over_a_gap_loses_nothing(
     await store.write(Write(1, hard_state=HardState(3)))
     await store.write(Write(2, snapshot=base(at, term)))
     reached = kept >= 9 or term == 2
-    gap = None if reached else Gap(at + 1, place=(9, 1), behind=(9, 1))
+    gap = (
+        None
+        if reached
+        else Gap(at + 1, end=EntryId(term=1, index=9), behind=EntryId(term=1, index=9))
+    )
     assert (await contents(store)).corruption == gap
     store = await reopened(backend, store)
     stored = await contents(store)
@@ -347,7 +356,9 @@ async def test_a_snapshot_inside_a_gap_keeps_what_is_behind_the_gap(backend: Bac
     await store.write(Write(1, hard_state=HardState(3)))
     await store.write(Write(2, snapshot=base(4)))
     store = await reopened(backend, store)
-    assert (await contents(store)).corruption == Gap(5, place=(9, 1), behind=(6, 1))
+    assert (await contents(store)).corruption == Gap(
+        5, end=EntryId(term=1, index=9), behind=EntryId(term=1, index=6)
+    )
     await store.fill(commands(5, 6))
     assert (await contents(store)).tail == commands(5, 9)
     await store.close()
@@ -372,7 +383,9 @@ async def test_the_last_entries_may_be_missing_though_it_is_known_how_far_they_w
     await one_by_one(backend, 9)
     backend.spoil(8, 9)
     store = await backend.open()
-    assert (await contents(store)).corruption == Gap(8, place=(9, 1), behind=(9, 1))
+    assert (await contents(store)).corruption == Gap(
+        8, end=EntryId(term=1, index=9), behind=EntryId(term=1, index=9)
+    )
     await store.fill(commands(8, 9))
     stored = await contents(store)
     assert (stored.tail, stored.corruption) == (commands(1, 9), None)

@@ -73,17 +73,17 @@ async def do_something(random: Random, stores: Sequence[AnyStore], stored: Store
     """Do one thing that a node or its leader does to a log that may have a gap."""
     first, last, gap = stored.first_index, stored.last_index, stored.corruption
     term = stored.hard_state.term + 1
-    repair_state = RepairState(1, *gap.place[::-1]) if isinstance(gap, Gap) else None
+    repair_state = RepairState(1, gap.end.term, gap.end.index) if isinstance(gap, Gap) else None
     write: Write | None = Write(1, HardState(term, repair=repair_state))
     fill: tuple[Entry, ...] = ()
     match random.randrange(6):
         case 0 if isinstance(gap, Gap):
-            fill = commands(gap.first, random.randint(gap.first, gap.behind[0]))
+            fill = commands(gap.first, random.randint(gap.first, gap.behind.index))
             write = None
         case 1 if last > first:
             write = Write(1, compact=base(random.randint(first, last)))
         case 2 if isinstance(gap, Gap):
-            place = random.randint(gap.first, gap.place[0] + 2)
+            place = random.randint(gap.first, gap.end.index + 2)
             behind = commands(place + 1, place + random.randrange(3))
             write = Write(1, snapshot=base(place), entries=behind)
         case 3 | 4 | 5:

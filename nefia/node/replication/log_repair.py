@@ -19,7 +19,7 @@ from nefia.net.call import Call, Form
 from nefia.net.calls import Calls
 from nefia.net.channel import MAX_FRAME_BYTES
 from nefia.node.replication.replica import FETCH_BYTES, Replica
-from nefia.raft.entries import Entry, Gap
+from nefia.raft.entries import Entry, EntryId, Gap
 from nefia.raft.repair import tail_gap
 from nefia.raft.validation import why_unsupported
 from nefia.state.codec import decode_entries, encode_entries
@@ -78,47 +78,47 @@ class LogRepair:
             await sleep(self._clock, LEADER_WAIT_SECONDS)
             if raft.election.hears_leader or raft.write_in_flight:
                 continue
-            end = raft.log.last_index, raft.log.last_term
+            end = raft.log.end
             stored = await self._store.load(0)
-            if stored.last_index > end[0] and await self._halt(end):
+            if stored.last_index > end.index and await self._halt(end):
                 self._replica.end(DataDamaged("a snapshot has closed the gap; reloading the log"))
                 return
             gap = stored.corruption
             if not isinstance(gap, Gap):
-                gap = tail_gap(raft.hard_state.repair, end[0])
+                gap = tail_gap(raft.hard_state.repair, end.index)
             peers = {*raft.log.configuration.ids, *self._linked()} - {raft.node_id}
             for peer in sorted(peers):
                 entries = await self._missing(peer, gap, end) if gap else []
                 if entries and await self._halt(end):
                     await self._fill(peer, entries)
                     return
-            self.unfilled_index = end[0] + 1
+            self.unfilled_index = end.index + 1
 
-    async def _missing(self, peer: str, gap: Gap, end: tuple[int, int]) -> list[Entry]:
-        """Fetch the gap's entries from `peer`. `end` is the (index, term) before the gap."""
-        last, term = gap.behind  # The anchor.
-        first = end[0] + 1
+    async def _missing(self, peer: str, gap: Gap, end: EntryId) -> list[Entry]:
+        """Fetch the gap's entries from `peer`. `end` is the last entry before the gap."""
+        anchor = gap.behind
+        first = end.index + 1
         # If the gap is at the end of the log, a leader may have replaced the entries before it. So
         # fetch the entry at `end` too, and compare it.
-        is_at_end_of_log = gap.behind == gap.place
-        if is_at_end_of_log and end[0] > self._replica.raft.commit_index:
+        is_at_end_of_log = gap.behind == gap.end
+        if is_at_end_of_log and end.index > self._replica.raft.commit_index:
             first -= 1
-        found = await self._entries(peer, first, last, term)
-        if not found and last > end[0] + 1:
+        found = await self._entries(peer, first, anchor)
+        if not found and anchor.index > end.index + 1:
             # The last lost entry is an equally good anchor. If its term is unknown, that of the
             # next entry will do, because adjacent entries of one term come from one leader.
-            term = await self._store.term_before(gap.behind) or term
-            found = await self._entries(peer, first, last - 1, term)
-        if found and first == end[0] and found.pop(0).term != end[1]:
+            term = await self._store.term_before(anchor) or anchor.term
+            found = await self._entries(peer, first, EntryId(term, anchor.index - 1))
+        if found and first == end.index and found.pop(0).term != end.term:
             return []
-        return found if found and found[0].term >= end[1] else []
+        return found if found and found[0].term >= end.term else []
 
-    async def _entries(self, peer: str, begin: int, last: int, term: int) -> list[Entry]:
-        """Fetch the entries from `begin` on, if `peer` has entry `last` with `term`."""
+    async def _entries(self, peer: str, begin: int, anchor: EntryId) -> list[Entry]:
+        """Fetch the entries from `begin` on, if `peer` has the entry `anchor`."""
         found: list[Entry] = []
         size_bytes = 0
-        while size_bytes < MAX_FILL_BYTES and (first := begin + len(found)) <= last:
-            request = MissingEntries(first, last, term)
+        while size_bytes < MAX_FILL_BYTES and (first := begin + len(found)) <= anchor.index:
+            request = MissingEntries(first, anchor.index, anchor.term)
             try:
                 entries = await self._calls.ask(peer, MISSING_ENTRIES, request, ASK_SECONDS)
             except NefiaError as error:
@@ -133,7 +133,7 @@ class LogRepair:
             size_bytes += sum(entry.size_bytes for entry in entries)
         return found
 
-    async def _halt(self, end: tuple[int, int]) -> bool:
+    async def _halt(self, end: EntryId) -> bool:
         """Halt the core, so that it writes nothing more.
 
         Returns False if the log no longer ends at `end` or a write is pending, because the fetched
@@ -142,7 +142,7 @@ class LogRepair:
         raft = self._replica.raft
 
         def halt(now: float) -> bool:
-            if raft.write_in_flight or end != (raft.log.last_index, raft.log.last_term):
+            if raft.write_in_flight or end != raft.log.end:
                 return False
             raft.write_failed(now)
             return True

@@ -26,7 +26,7 @@ from nefia.net.call import Call
 from nefia.net.mesh import Mesh
 from nefia.node.replication.log_repair import ENTRIES, MAX_ENTRIES_BYTES
 from nefia.node.replication.replica import FETCH_BYTES, Replica
-from nefia.raft.entries import Entry
+from nefia.raft.entries import Entry, EntryId
 from nefia.raft.validation import why_unsupported
 from nefia.storage.interface import LogStore
 
@@ -82,8 +82,7 @@ class TailCheck:
         has_paused = False
         while raft.repair.tail_unchecked:
             repair = raft.hard_state.repair
-            log = raft.log
-            end = (repair.index, repair.term) if repair else (log.last_index, log.last_term)
+            end = repair.end if repair else raft.log.end
             entries = None if raft.write_in_flight else await self._ask_while_heard(voter, end)
             if entries is None:
                 if self._clock.now() >= reach_by and not raft.write_in_flight:
@@ -104,7 +103,7 @@ class TailCheck:
                 last = entries[-1].index
                 _log.info("entries_copied", peer=voter, first=first, last=last)
 
-    async def _ask_while_heard(self, voter: str, end: tuple[int, int]) -> Sequence[Entry] | None:
+    async def _ask_while_heard(self, voter: str, end: EntryId) -> Sequence[Entry] | None:
         """Like `_ask`, but wait only while the voter answers pings. Its disk may be slow."""
         entries = None
         async with trio.open_nursery() as nursery:
@@ -121,19 +120,18 @@ class TailCheck:
             heard_at = max(heard_at, self._mesh.poll().get(voter, heard_at))
         scope.cancel()
 
-    async def _ask(self, voter: str, end: tuple[int, int]) -> Sequence[Entry] | None:
+    async def _ask(self, voter: str, end: EntryId) -> Sequence[Entry] | None:
         """Return the voter's entries after `end`, or None if it is unreachable."""
         if self._mesh.met(voter) is None:
             return None
-        request = EntriesAfter(*end)
+        request = EntriesAfter(end.index, end.term)
         try:
             entries = await self._mesh.calls.ask(voter, ENTRIES_AFTER, request, MAX_CHECK_SECONDS)
         except NotMember:
             return ()
         except NefiaError:
             return None
-        end_index, end_term = end
-        if not entries or entries[0].index != end_index + 1 or entries[0].term < end_term:
+        if not entries or entries[0].index != end.index + 1 or entries[0].term < end.term:
             return ()
         # A term is durable before its entries are written, so no entry of a later term was lost.
         entries = tuple(takewhile(lambda entry: entry.term <= self._raft.term, entries))
@@ -164,4 +162,4 @@ class TailCheck:
         if self._raft.hard_state.repair is None:
             return ()
         # This node's log is corrupt too, but the files that it has set aside may have the entries.
-        return await self._store.set_aside_after((index, term), FETCH_BYTES)
+        return await self._store.set_aside_after(EntryId(term, index), FETCH_BYTES)

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from zlib import crc32
 
 from nefia.raft.configuration import Configuration
-from nefia.raft.entries import Entry
+from nefia.raft.entries import Entry, EntryId
 
 SECTOR_BYTES = 512
 BLOCK_BYTES = 4096
@@ -62,9 +62,8 @@ class FrameHeader(NamedTuple):
         return self.first_term == self.last_term and not self.configured
 
     @property
-    def place(self) -> tuple[int, int]:
-        """The index and term of the last entry."""
-        return self.last, self.last_term
+    def end(self) -> EntryId:
+        return EntryId(self.last_term, self.last)
 
     @property
     def sectors(self) -> int:

@@ -5,7 +5,7 @@ frame leaves a gap. If entries 5 and 6 of ten are unreadable, the log has two *r
 to 10. A `LogIndex` covers one run, and `Runs` holds them all.
 
 A run's *base* is the entry just before its first one. For the first run, that is the last entry
-that a snapshot has replaced. An entry's *place* is its index and term; a frame's is its `Location`.
+that a snapshot has replaced.
 """
 
 import threading
@@ -16,7 +16,7 @@ from itertools import dropwhile, pairwise
 from typing import NamedTuple
 
 from nefia.raft.configuration import Configuration
-from nefia.raft.entries import Entry, Gap, SnapshotMeta
+from nefia.raft.entries import Entry, EntryId, Gap, SnapshotMeta
 from nefia.storage.wal.format import FrameHeader
 
 
@@ -43,9 +43,9 @@ class Runs:
         """The run up to the first gap."""
         self.behind: list[LogIndex] = []
         """The run after each gap."""
-        self.terms_before: dict[tuple[int, int], int] = {}
-        """Maps the index and term of an entry after a gap to the term of the lost entry before it.
-        It is known where the corrupt frame's header is readable."""
+        self.terms_before: dict[EntryId, int] = {}
+        """Maps an entry after a gap to the term of the lost entry before it. That term is known
+        where the corrupt frame's header is readable."""
 
     @property
     def last(self) -> LogIndex:
@@ -77,29 +77,30 @@ class Runs:
         if later[0].first_index <= place.index:
             conflicts = later[0].term_at(place.index) != place.term
         else:
-            conflicts = later[0].first_place[1] < place.term
+            conflicts = later[0].start.term < place.term
         if conflicts:
             return []
         return [span for run in later for span in run.spans(max(place.index + 1, run.first_index))]
 
-    def spans_following(self, index: int, term: int) -> list[Span]:
-        """Return the entries that follow the entry with this index and term, up to the next gap.
+    def spans_following(self, entry: EntryId) -> list[Span]:
+        """Return the entries that follow `entry`, up to the next gap.
 
         If that entry is itself missing, the same term in the next one is proof enough: entries of
         one term come from one leader.
         """
         for run in (self.log, *self.behind):
-            if run.first_index <= index + 1 <= run.last_index:
-                matches = run.term_at(max(index, run.first_index)) == term
-                return run.spans(index + 1) if matches else []
+            if run.first_index <= entry.index + 1 <= run.last_index:
+                matches = run.term_at(max(entry.index, run.first_index)) == entry.term
+                return run.spans(entry.index + 1) if matches else []
         return []
 
-    def continuation(self, log: LogIndex, through: tuple[int, int] | None) -> list[Span]:
+    def continuation(self, log: LogIndex, through: EntryId | None) -> list[Span]:
         """Return the entries here that continue `log`, which is another copy of the same log.
 
-        With `through`, an index and its term, they must reach that entry, and they end with it.
+        With `through`, they must reach that entry, and they end with it.
         """
-        index, term = log.last_place
+        index = log.last_index
+        term = log.last_term
         for run in (self.log, *self.behind):
             if not run.first_index <= index + 1 <= run.last_index:
                 continue
@@ -112,18 +113,15 @@ class Runs:
                 return []
             if through is None:
                 return run.spans(index + 1)
-            if through[0] <= run.last_index and run.term_at(through[0]) == through[1]:
-                return run.spans(index + 1, through[0])
+            if through.index <= run.last_index and run.term_at(through.index) == through.term:
+                return run.spans(index + 1, through.index)
         return []
 
-    def gap(self, reached: tuple[int, int]) -> Gap | None:
-        """Return the gap, if any, of a log that once extended to `reached`, an index and its
-        term.
-        """
-        # Reversed, the pairs are (term, index), by which logs are compared.
-        if not self.behind and self.log.last_place[::-1] >= reached[::-1]:
+    def gap(self, reached: EntryId) -> Gap | None:
+        """Return the gap, if any, of a log that once extended to `reached`."""
+        if not self.behind and self.log.end >= reached:
             return None
-        behind = self.behind[0].first_place if self.behind else reached
+        behind = self.behind[0].start if self.behind else reached
         return Gap(self.log.last_index + 1, reached, behind)
 
 
@@ -149,13 +147,14 @@ class LogIndex:
         return self._base_index + 1
 
     @property
-    def first_place(self) -> tuple[int, int]:
-        """The index and term of the first entry. The index must not be empty."""
-        return self.term_starts[0]
+    def start(self) -> EntryId:
+        """The first entry. The index must not be empty."""
+        index, term = self.term_starts[0]
+        return EntryId(term, index)
 
     @property
-    def last_place(self) -> tuple[int, int]:
-        return self.last_index, self.last_term
+    def end(self) -> EntryId:
+        return EntryId(self.last_term, self.last_index)
 
     @property
     def term_starts(self) -> tuple[tuple[int, int], ...]:

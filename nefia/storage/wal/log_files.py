@@ -28,6 +28,7 @@ from nefia.raft.entries import (
     ENTRY_OVERHEAD_BYTES,
     Corruption,
     Entry,
+    EntryId,
     Gap,
     Loss,
     SnapshotMeta,
@@ -139,7 +140,7 @@ class LogFiles:
         self._runs, self._cursor, found, is_corrupt = replay(self._reader, self._state)
         self._found = found if state is not None else STATE_MISSING
         """The corruption that was found when the files were read."""
-        self._terms_before: dict[tuple[int, int], int] | None = None
+        self._terms_before: dict[EntryId, int] | None = None
         self._must_set_aside = state is None or (found is not None and is_corrupt)
         """True while the files are corrupt and have not been set aside and replaced yet."""
 
@@ -152,7 +153,7 @@ class LogFiles:
         """The corruption that was found and is not repaired yet. Corrupt files stay untouched until
         the first write."""
         if isinstance(self._found, Gap):
-            return self._runs.gap(self._found.place)
+            return self._runs.gap(self._found.end)
         return self._found
 
     # Opening.
@@ -162,7 +163,7 @@ class LogFiles:
         """True if nothing is missing, or if `HardState.repair` already records what is."""
         corruption, repair = self.corruption, self._state.hard_state.repair
         if isinstance(corruption, Gap):
-            return repair is not None and repair.place >= corruption.place[::-1]
+            return repair is not None and repair.end >= corruption.end
         return corruption is None
 
     def begin(self, added: Sequence[Entry] = (), **changes: Any) -> None:
@@ -190,7 +191,7 @@ class LogFiles:
                 set_aside.prune_logs(self._path, files.ASIDE_PREFIX, self.losses.names)
         if self._runs.behind and not isinstance(self._found, Gap):
             # The hard state records the amnesia. Only a gap remains to be repaired here.
-            self._found = self._runs.gap(self._runs.last.last_place)
+            self._found = self._runs.gap(self._runs.last.end)
 
     def _renew(self, kept: Sequence[Segment], entries: Sequence[Entry], **changes: Any) -> None:
         """Write `entries` to a new segment after the `kept` ones.
@@ -507,18 +508,18 @@ class LogFiles:
                 return tuple(reader.entries(spans))
         return ()
 
-    def set_aside_after(self, place: tuple[int, int], limit_bytes: int) -> tuple[Entry, ...]:
+    def set_aside_after(self, entry: EntryId, limit_bytes: int) -> tuple[Entry, ...]:
         """See `LogStore.set_aside_after`."""
         for reader, runs in self._set_aside_logs(1):
-            return _limited(reader.entries(runs.spans_following(*place)), limit_bytes)
+            return _limited(reader.entries(runs.spans_following(entry)), limit_bytes)
         return ()
 
-    def term_before(self, place: tuple[int, int]) -> int | None:
+    def term_before(self, entry: EntryId) -> int | None:
         """See `LogStore.term_before`."""
         if self._terms_before is None:
             found = [runs.terms_before.items() for _, runs in self._set_aside_logs(MAX_LOGS)]
             self._terms_before = dict(chain(*found))
-        return self._terms_before.get(place)
+        return self._terms_before.get(entry)
 
     def _set_aside_logs(self, count: int) -> Iterator[tuple[LogReader, Runs]]:
         """Yield the readable parts of the newest `count` corrupt logs that were set aside."""

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from attrs import define, field
 
 from nefia.base import errors
-from nefia.raft.entries import Amnesia, Corruption, Entry
+from nefia.raft.entries import Amnesia, Corruption, Entry, EntryId
 from nefia.state import codec
 from nefia.storage import files
 from nefia.storage.interface import Identity
@@ -144,7 +144,7 @@ def replay(reader: LogReader, state: StableState) -> Replayed:
         for found in scanned.frames:
             before, last, head = last, found, found.head
             if before is not None and before.entries is None and _extends(head, before.head):
-                runs.terms_before[head.first, head.first_term] = before.head.last_term
+                runs.terms_before[EntryId(head.first_term, head.first)] = before.head.last_term
             is_corrupt |= found.entries is None or head.sequence != cursor.sequence
             if found.entries is None:
                 cursor.begun.setdefault(segment.number, head.sequence)
@@ -227,11 +227,11 @@ def _missing(
     durable = FrameHeader._make(state.end[2:]).sequence if state.end else 0
     if durable > (last.head.sequence if last else 0):
         return END_MISSING
-    reached = runs.last.last_place
+    reached = runs.last.end
     if last is not None and last.entries is None:
         sequence = last.head.sequence
         if last.corrupt or sequence <= durable or sequence != cursor.sequence:
             runs.cut(last.head.first)
-            reached = last.head.place
+            reached = last.head.end
         # Otherwise its write was torn, and it was never acknowledged.
     return runs.gap(reached)

@@ -7,7 +7,7 @@ import pytest
 
 from nefia.base.errors import DataDamaged, NotFound, RecoveryRefused
 from nefia.raft.effects import Write
-from nefia.raft.entries import EMPTY_BASE, Entry, HardState, RepairState
+from nefia.raft.entries import EMPTY_BASE, Entry, EntryId, HardState, RepairState
 from nefia.storage import files
 from nefia.storage.file_store import open_store
 from nefia.storage.recovery import execute
@@ -90,8 +90,15 @@ async def test_a_log_without_state_files_serves_other_members_and_comes_back(tmp
     await start(data_dir)
     store = await open_store(data_dir, "node-1")
     after = partial(store.set_aside_after, limit_bytes=1000)
-    assert [entry.index for entry in await after((LAST - 2, 2))] == [LAST - 1, LAST]
-    assert await after((LAST - 2, 1)) == await after((LAST, 2)) == ()
+    assert [entry.index for entry in await after(EntryId(term=2, index=LAST - 2))] == [
+        LAST - 1,
+        LAST,
+    ]
+    assert (
+        await after(EntryId(term=1, index=LAST - 2))
+        == await after(EntryId(term=2, index=LAST))
+        == ()
+    )
     await store.write(overwrite(25))
     await store.close()
     await assert_rolled_back(data_dir, "damaged-log-1", 20)

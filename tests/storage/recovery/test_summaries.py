@@ -6,7 +6,7 @@ import pytest
 from attrs import evolve
 
 from nefia.raft.configuration import Configuration, Member
-from nefia.raft.entries import Amnesia, Gap, HardState, RepairState, SnapshotMeta
+from nefia.raft.entries import Amnesia, EntryId, Gap, HardState, RepairState, SnapshotMeta
 from nefia.raft.timing import EPOCH_SHIFT, MAX_EPOCHS_AHEAD
 from nefia.state.limits import MAX_REASON_CHARACTERS
 from nefia.storage.interface import Identity, Stored
@@ -54,7 +54,11 @@ def test_a_log_counts_up_to_its_first_impossible_term(start, term, end):
 @pytest.mark.parametrize(
     ("changes", "missing", "term"),
     [
-        ({"corruption": Gap(41, (50, 6), (45, 6))}, "entry 41 of the log is corrupt or missing", 7),
+        (
+            {"corruption": Gap(41, EntryId(term=6, index=50), EntryId(term=6, index=45))},
+            "entry 41 of the log is corrupt or missing",
+            7,
+        ),
         ({"corruption": Amnesia("the vote is lost")}, "the vote is lost", 7),
         ({"hard_state": HardState(7, repair=RepairState(1))}, "an earlier corruption", 7),
         ({"hard_state": HardState(LAST_POSSIBLE_TERM + 1)}, "its term is impossibly high", 6),
