@@ -134,6 +134,7 @@ TRIO_TIME = frozenset(
 )
 
 LATE_IMPORTS = (
+    "nefia.cli.config_staging",
     "nefia.cli.dev",
     "nefia.cli.guard",
     "nefia.cli.mcp.models",

@@ -46,6 +46,8 @@ class SignedFiles(Params):
     """The name of the kept version to push, in place of this node's files."""
     force: bool = False
     """Push although this node lacks the newest version, or a file is no longer copied."""
+    is_staged: bool = False
+    """The command has packed the files and stored them beside nefia.yaml, as for `--file`."""
 
 
 class ConfigCheck(SignedFiles, Local[PushChecked]):

@@ -11,7 +11,7 @@ also signed the rollback with which the leader goes back if that trial fails.
 
 import os
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 
 import click
@@ -36,7 +36,7 @@ from nefia.base.errors import (
     TLSFailed,
 )
 from nefia.base.feature_levels import TRIALS_LEVEL
-from nefia.base.text import listed, printable
+from nefia.base.text import listed, printable, quoted
 from nefia.cli import config_history, config_trial
 from nefia.cli.confirmation import confirm
 from nefia.cli.framework import Group, Setup, pass_setup
@@ -46,6 +46,7 @@ from nefia.cli.output import line, note, show
 from nefia.cli.provider_preview import show_left_behind
 lazy from nefia.api.remarks.node import VirtualIpOnOtherLink
 lazy from nefia.base.secret_files import UnusableFile
+lazy from nefia.cli.config_staging import staged_bundle
 lazy from nefia.cli.hub.undone_peers import notes_on_undone_peers
 lazy from nefia.cli.reload_order import require_standbys_first
 lazy from nefia.config import Config
@@ -143,7 +144,30 @@ _no_revert = click.option(
 )
 
 
+def _sources(_context: click.Context, _option: click.Parameter, pairs: list[str]) -> dict[str, str]:
+    """Parse the values of --file, and return each source by its listed path."""
+    sources = {}
+    for pair in pairs:
+        path, _, source = pair.partition("=")
+        if not (os.path.isabs(path) and source):
+            raise click.BadParameter(f"{quoted(pair)} is not like /srv/shop=./dist")
+        path = os.path.normpath(path)
+        if path in sources:
+            raise click.BadParameter(f"{quoted(path)} has two sources")
+        sources[path] = os.path.join(os.getcwd(), source)
+    return sources
+
+
 @config.command()
+@click.option(
+    "--file",
+    "sources",
+    multiple=True,
+    metavar="LISTED=SOURCE",
+    callback=_sources,
+    help="Give LISTED, a path in `files:`, the content of SOURCE. Nothing is written to LISTED "
+    "until the push is accepted. It may be repeated.",
+)
 @yes_option
 @_dry_run
 @_no_revert
@@ -154,7 +178,9 @@ _no_revert = click.option(
     "`config check` for a fact of its machine, or a file has become too large to be copied.",
 )
 @pass_setup
-def push(setup: Setup, yes: bool, dry_run: bool, no_revert: bool, force: bool) -> None:
+def push(
+    setup: Setup, sources: dict[str, str], yes: bool, dry_run: bool, no_revert: bool, force: bool
+) -> None:
     """Give all members this node's services, and the files that they name.
 
     Every reachable member checks them first. The changes apply without a failover, and a member
@@ -172,16 +198,17 @@ def push(setup: Setup, yes: bool, dry_run: bool, no_revert: bool, force: bool) -
         raise InvalidConfiguration(" ".join(lacks).removesuffix("."), hint=hint)
     if not force:
         _require_no_machine_faults(setup, config)
-    signed = push_of(setup, config, force=force, no_revert=no_revert)
-    checked = signed.check()
-    if not force:
-        signed.require_no_repeat(checked.result)
-        _require_equal_files(checked.result)
-    if left_out := ", ".join(_left_out(config)):
-        note(f"Not copied: {left_out}. To copy a file, name it in its service's files:.")
-    if signed.is_wanted(checked, yes=yes, dry_run=dry_run):
-        pushed = signed.commit(checked.result.version, f", without {left_out}" if left_out else "")
-        show(pushed.json | {"changed": True})
+    signed = push_of(setup, config, sources, force=force, no_revert=no_revert)
+    with signed.staged():
+        checked = signed.check()
+        if not force:
+            signed.require_no_repeat(checked.result)
+            _require_equal_files(checked.result)
+        if left_out := ", ".join(_left_out(config)):
+            note(f"Not copied: {left_out}. To copy a file, name it in its service's files:.")
+        if signed.is_wanted(checked, yes=yes, dry_run=dry_run):
+            remark = f", without {left_out}" if left_out else ""
+            show(signed.commit(checked.result.version, remark).json | {"changed": True})
 
 
 def config_to_push(setup: Setup) -> Config:
@@ -198,12 +225,20 @@ def config_to_push(setup: Setup) -> Config:
 
 
 def push_of(
-    setup: Setup, config: Config, *, force: bool = False, no_revert: bool = False
+    setup: Setup,
+    config: Config,
+    sources: dict[str, str] | None = None,
+    *,
+    force: bool = False,
+    no_revert: bool = False,
 ) -> SignedPush:
-    """Prepare a push of this node's files as they are now."""
+    """Prepare a push of this node's files as they are now, but for the `sources` of --file."""
     status = setup.call(GetStatus())
+    packing = partial(pack, config)
+    if sources:
+        packing = partial(repack, staged_bundle(config, sources, force=force))
     return SignedPush(
-        setup, config, status, partial(pack, config), force=force, no_revert=no_revert
+        setup, config, status, packing, force=force, no_revert=no_revert, is_staged=bool(sources)
     )
 
 
@@ -300,7 +335,8 @@ class SignedPush:
     """One bundle on its way through the daemon: call `check`, `is_wanted` and then `commit`.
 
     `pack` makes the bundle from a random salt and its `Origin`. The daemon gets the signed digest
-    and no files, and packs the same bytes itself.
+    and no files, and packs the same bytes itself. If it cannot, the push `is_staged`, and all three
+    calls belong inside `staged`.
     """
 
     def __init__(
@@ -313,6 +349,7 @@ class SignedPush:
         rollback_of: str = "",
         force: bool = False,
         no_revert: bool = False,
+        is_staged: bool = False,
     ) -> None:
         self._setup = setup
         self._config = config
@@ -323,7 +360,13 @@ class SignedPush:
         user = os.environ.get("SUDO_USER") or "root"
         self._user = printable(user[:MAX_USER_CHARACTERS])
         self._bundle = pack(self._salt, Origin(self._user, status.node_id, rollback_of))
-        self._source = self._salt.hex(), self._user, rollback_of, force
+        self._source = self._salt.hex(), self._user, rollback_of, force, is_staged
+        self._is_staged = is_staged
+
+    def staged(self) -> AbstractContextManager[None]:
+        if not self._is_staged:
+            return nullcontext()
+        return self._history().store.staging(digest_of(self._bundle), self._bundle)
 
     def _signed(self, audience: str, version: int, bundle: bytes) -> str:
         directory = directory_of(self._config)
@@ -391,9 +434,10 @@ class SignedPush:
         """Raise NefiaError if this only repeats a push that has failed and was rolled back.
 
         That has put the good files back on this node too. Without this, a script's second attempt
-        would find nothing to push, and take its deployment for a success.
+        would find nothing to push, and take its deployment for a success. With --file, that attempt
+        brings the bad files again.
         """
-        if checked.changes.get(self._status.node_id):
+        if self._is_staged or checked.changes.get(self._status.node_id):
             return
         before = config_trial.known_trials(self._setup, self._status).get(checked.version - 2)
         if before and before.reverted_to and is_untouched(self._config, self._history()):

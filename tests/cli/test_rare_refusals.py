@@ -52,7 +52,7 @@ def stub(monkeypatch, owner, *names):
 class TestAPush:
     @pytest.fixture
     def signed(self, monkeypatch):
-        signed = Mock(is_wanted=lambda *_, **__: False)
+        signed = MagicMock(is_wanted=lambda *_, **__: False)
         stub(monkeypatch, config, "config_to_push", "_left_out", "_require_no_machine_faults")
         monkeypatch.setattr(config, "_require_no_mistakes", lambda _: [])
         monkeypatch.setattr(config, "push_of", lambda *_, **__: signed)

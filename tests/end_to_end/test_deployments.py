@@ -12,8 +12,6 @@ from tests.waiting import at_leisure
 pytestmark = [pytest.mark.end_to_end, as_root, with_namespaces]
 
 PUSH = ("config", "push", "--yes")
-CHECKED = {"check": ["true"]}
-"""A push does not watch such a service for long."""
 
 
 def test_a_command_without_a_check_that_crashes_after_some_seconds_fails_the_push(workdir):
@@ -28,7 +26,7 @@ def test_a_command_without_a_check_that_crashes_after_some_seconds_fails_the_pus
 
 def test_a_deleted_file_does_not_stay_on_another_server_unnoticed(workdir):
     with machines(workdir, 2) as (_, (leader, standby)):
-        shop = shop_of(leader, **CHECKED)
+        shop = shop_of(leader)
         paths = [f"{leader.seen}/etc/{name}" for name in ("old one.js", "kept.js")]
         leader.write("etc/old one.js", "")
         leader.write("etc/kept.js", "")
@@ -52,7 +50,7 @@ def test_a_crash_that_starts_an_unpushed_edit_is_a_fault_until_the_push(workdir)
         def has_fault():
             return "unpushed_files_run" in json.dumps(leader.call("status"))
 
-        shop = shop_of(leader, **CHECKED)
+        shop = shop_of(leader)
         crash = f"{leader.seen}/crash"
         script(leader, "web", f"while [ ! -e {crash}$VERSION ]; do sleep 0.1; done; exit 1")
         leader.found([shop])

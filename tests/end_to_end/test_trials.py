@@ -101,6 +101,43 @@ def test_good_and_bad_deployments(workdir):
         assert page(url) == "good"
 
 
+def test_a_script_deploys_from_its_build_and_never_needs_force(workdir):
+    [port] = free_ports(1)
+    url = f"http://127.0.0.1:{port}/"
+    workdir.chmod(0o755)
+    build = workdir / "private/build"
+    build.parent.mkdir(mode=0o700)
+    build.mkdir(mode=0o700)
+
+    def deploy(machine, name, mistake=""):
+        (build / "app.py").write_text(SERVER.format(name=name, mistake=mistake))
+        (build / "app.py").chmod(0o644)
+        return machine.cli(*PUSH, "--file", f"{machine.seen}/shop={build}")
+
+    with machines(workdir, 2) as (_, (leader, standby)):
+        write_code(leader, "first")
+        compiles = f"compile(open('{leader.seen}/shop/app.py').read(), 'app.py', 'exec')"
+        leader.found([web_server(leader, port, validate=["/usr/bin/python3", "-c", compiles])])
+        standby.join(leader)
+        pushed = deploy(leader, "good")
+        assert pushed.returncode == 0, pushed.stderr
+        assert page(url) == "good"
+        good = leader.tree("shop")
+
+        refused = deploy(standby, "invalid", "def")
+        assert "validate of web" in refused.stderr
+        assert standby.tree("shop") == good
+        stored = (standby.disk / "nefia/.push").glob("*.bundle")
+        assert not any(b"invalid" in each.read_bytes() for each in stored)
+
+        for _ in ("the push", "its retry"):
+            assert deploy(standby, "bad", EXITS).returncode == EXIT_REVERTED
+            assert page(url) == "good"
+        assert deploy(standby, "good").returncode == 0
+        assert results(standby) == ["good", *["failed", "good"] * 2]
+        assert standby.tree("shop") == good
+
+
 def test_the_old_migrator_never_meets_the_new_schema(workdir):
     """Like Knex, this one refuses a database with a migration that it does not know."""
     [port] = free_ports(1)

@@ -34,7 +34,7 @@ class UnpushedFilesRun(Fault, tag="unpushed_files_run"):
     )
     remedy = (
         "Run `nefia config push` on that node, or undo the changes and restart the service. "
-        "Prepare the next version on a standby, where nothing runs it before the push."
+        "Deploy with `nefia config push --file`, which leaves the live files alone until then."
     )
     service: Public[str]
     paths: str

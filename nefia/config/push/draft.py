@@ -1,7 +1,8 @@
 """Packs the bundle of a push in the daemon, and compares it with the version in force.
 
 `nefia config push` sends its daemon a signed digest, but no files. The daemon packs the same
-services and files into a *draft*, and refuses the push unless the draft has that digest.
+services and files into a *draft*, and refuses the push unless the draft has that digest. Only
+with `--file` does the command store the bundle, since the daemon's sandbox may hide the sources.
 """
 
 import os
@@ -78,7 +79,10 @@ def draft(
     else:
         is_root = os.geteuid() == 0
         config = load(running.path, state_dir=str(running.state_dir), environ={}, is_root=is_root)
-        data = bundle.pack(config, source.salt, _origin(node_id, source))
+        if source.is_staged:
+            data = _staged(history, digest)
+        else:
+            data = bundle.pack(config, source.salt, _origin(node_id, source))
         places = places_by_service(config.services)
         local = local_data_of(config.services)
         migrating = tuple(each.name for each in config.services if getattr(each, "migrate", ()))
@@ -112,6 +116,15 @@ def draft_fallback(
 
 def _origin(node_id: str, source: Source) -> Origin | UnsetType:
     return Origin(source.user, node_id, source.rollback_of) if source.user else UNSET
+
+
+def _staged(history: History, digest: bytes) -> bytes:
+    if data := history.store.staged(digest):
+        return data
+    raise Conflict(
+        "the daemon does not find the files that this command has packed",
+        hint="another push has come first, or --config names another file; run it again",
+    )
 
 
 def _repacked(running: Config, node_id: str, history: History, source: Source) -> bytes:

@@ -15,3 +15,5 @@ class Source:
     rollback_of: str = ""
     """The name of a kept version, or "" for this node's files."""
     force: bool = False
+    is_staged: bool = False
+    """The command has stored the bundle, since some of its files are not at their live paths."""

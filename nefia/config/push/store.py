@@ -95,6 +95,20 @@ class PushStore:
         """Store a bundle durably, until `forget` or `tidy`."""
         self._put(_stem(version) + BUNDLE, data)
 
+    @contextmanager
+    def staging(self, digest: bytes, data: bytes) -> Iterator[None]:
+        """Let the daemon read a bundle that has no version yet. `tidy` cleans up after a crash."""
+        version = Version(0, digest)
+        self.keep(version, data)
+        try:
+            yield
+        finally:
+            with suppress(OSError):
+                (self._directory / (_stem(version) + BUNDLE)).unlink()
+
+    def staged(self, digest: bytes) -> bytes | None:
+        return self.bundle(Version(0, digest))
+
     def describe(self, kept: Kept) -> None:
         """Make a stored bundle a part of the history."""
         self._put(_stem(kept.version) + DESCRIPTION, msgspec.json.encode(kept))

@@ -147,7 +147,7 @@ class Sender:
         if not is_needless:
             self._require_majority(answers)
             require_holders(self._node(), drafted, absent)
-        if not source.rollback_of:  # This node's files are the new ones already.
+        if not (source.rollback_of or source.is_staged):  # This node has the new files already.
             changes[self._node().node_id] = drafted.changes or []
         return PushChecked(version, changes, absent, is_needless, unequal)
 
@@ -507,5 +507,5 @@ def _arguments(request: SignedFiles) -> tuple[Statement, Source]:
         salt = bytes.fromhex(request.salt)
     except ValueError:
         raise InvalidArgument('"salt" is not hex') from None
-    source = Source(salt, request.user, request.rollback_of, request.force)
+    source = Source(salt, request.user, request.rollback_of, request.force, request.is_staged)
     return decode_statement(request.statement), source

@@ -120,7 +120,7 @@ def test_a_version_that_crashes_after_a_moment_fails_the_push(site, client):
     first = site.machines[0]
     make_image(site.machines, "shop:4", shop("version 4") | {"work": "sleep 2; exit 3"})
     edit(first, "TAG=2", "TAG=4", ENV)
-    assert "shop-worker-1 keeps exiting with code 3" in first.type(PUSH, fails=True)
+    assert re.search("has failed: .*shop-worker-1 .* with code 3", first.type(PUSH, fails=True))
     first.type("nefia config rollback --yes")
     serves(client, "version 2")
 

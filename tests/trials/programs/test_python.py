@@ -121,8 +121,8 @@ def test_two_versions_of_the_importer_and_a_rollback(site, deployable):
     assert int(slowly(first, *DEPLOY).split()[-1]) > 0
 
     edit, push, rollback = SECOND_VERSION
-    second.type(edit)
-    second.type(push)
+    second.write("root/importer.py", program(PAGE, "importer.py"))
+    slowly(second, edit, push)
     old = site.healthy()
     before = cursor_on(old)
     with faults.power_loss(old):

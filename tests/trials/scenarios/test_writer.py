@@ -75,6 +75,27 @@ def test_a_directory_of_another_user_is_mirrored(site: Site, hub: ManualHub):
     at_leisure(lambda: not has_notice(third), "the notice has ended")
 
 
+def test_a_build_that_the_daemon_cannot_see_is_deployed(site: Site, hub: ManualHub):
+    """Its sandbox hides /root."""
+    leader, standby = machines = hub.form(PATIENT, count=2)
+    for machine in machines:
+        machine.write("etc/systemd/system/app.service", UNIT)
+    append(standby, SERVICE)
+    deploy = f"cd /root && {PUSH} --file /srv/app/conf.d=dist"
+    standby.type("install -d -m 755 /root/dist && echo one > /root/dist/a")
+    standby.type(deploy)
+    assert (leader.root / "srv/app/conf.d/a").read_text() == "one\n"
+    before = listing(leader)
+
+    standby.type("echo invalid > /root/dist/a")
+    assert "a:invalid" in standby.type(deploy, fails=True)
+    assert {*map(listing, machines)} == {before}
+    standby.type("echo two > /root/dist/a")
+    standby.type(deploy)
+    assert site.serving().run("cat", "/run/reloaded").stdout == "two\n"
+    assert "Nothing to push" in standby.type(PUSH)
+
+
 def has_notice(machine: NspawnMachine) -> bool:
     return "systemctl disable" in machine.run("nefia", "cluster", "status", "-o", "json").stdout
 

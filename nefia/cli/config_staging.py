@@ -1,0 +1,134 @@
+"""Packs the bundle of `nefia config push --file LISTED=SOURCE`, without writing to a live path.
+
+Suppose that `files:` lists /srv/shop, and that a build has left the new code in ./dist. A copy into
+/srv/shop would stay there if the push were refused, and would run after the next failover.
+
+So a helper process gets a view of the machine in which /srv/shop has the content of ./dist
+(`config.files.view`). There it loads nefia.yaml, checks the machine and packs, as any push does. So
+the rules for live files hold for the new ones, such as that no script may leave its fence.
+"""
+
+import os
+import sys
+import tempfile
+from collections.abc import Mapping
+from pathlib import Path
+
+import msgspec
+from msgspec.structs import replace
+
+from nefia.base.errors import Internal, InvalidArgument, InvalidConfiguration, NefiaError
+from nefia.base.secret_files import UnusableFile
+from nefia.base.system import module_command
+from nefia.base.text import listed, quoted
+from nefia.config.environment import with_env_file
+from nefia.config.files.changes import changes_of
+from nefia.config.files.data import DataRules
+from nefia.config.files.places import failing_as, real_path
+from nefia.config.files.reading import Reader
+from nefia.config.files.sets import Entry, FileSet, is_within
+from nefia.config.files.sparing import refuse, spare
+from nefia.config.files.validator import run_in_view
+from nefia.config.loader import load
+from nefia.config.push.bundle import Bundle, pack
+from nefia.config.schema.top_level import Config
+from nefia.services import machine_faults
+
+PACK_SECONDS = 120.0
+REFUSED = 3
+"""The helper's exit code if its result is an error."""
+
+
+class Job(msgspec.Struct, frozen=True):
+    config_path: str
+    state_dir: str
+    force: bool
+    result: str
+    """The file that gets the bundle, or else the error."""
+
+
+def staged_bundle(config: Config, sources: Mapping[str, str], *, force: bool) -> Bundle:
+    """Return this node's bundle as if each listed path had its source's content.
+
+    All paths are absolute. Raises NefiaError.
+    """
+    assert config.path is not None
+    reader = Reader()
+    # One listed path may lie within another, as an `env_file` does. Then the inner one comes last.
+    sets = [_set_of(config, reader, path, sources[path]) for path in sorted(sources)]
+    rules = DataRules.of(config.services)
+    spared = spare(sets, rules)
+    refuse(spared.found)
+    changes = changes_of(config, spared.sets, (), rules)
+    with tempfile.TemporaryDirectory() as directory:
+        result = Path(directory, "result")
+        job = Job(
+            os.path.abspath(config.path), os.path.abspath(config.state_dir), force, str(result)
+        )
+        command = (*module_command(__name__), msgspec.json.encode(job).decode())
+        code, output = run_in_view(command, {}, changes, seconds=PACK_SECONDS)
+        if code == 0:
+            return Bundle.decode(result.read_bytes())
+        if code == REFUSED:
+            raise NefiaError.from_json(msgspec.json.decode(result.read_bytes()))
+    why = output.decode(errors="replace").strip().rpartition("\n")[2] or "it took too long"
+    raise Internal(f"the files of --file could not be packed: {why}", changed=False)
+
+
+def _set_of(config: Config, reader: Reader, path: str, source: str) -> FileSet:
+    """Return the files at `source`, named as if they were at the listed `path`."""
+    owners = {top: each.name for each in config.services for top in each.all_files}
+    owner = next((name for top, name in owners.items() if is_within(path, top)), None)
+    if owner is None:
+        raise InvalidArgument(
+            f"no service lists {quoted(path)} in its files:",
+            hint=f"name one of {listed([*owners])}" if owners else "add it to files: in nefia.yaml",
+        )
+    with failing_as(source, "read"):
+        entries = reader.tree(path, real_path(config, source))
+    if not entries:
+        raise InvalidArgument(f"{quoted(source)}, the source for {path}, does not exist")
+    with failing_as(path, "read"):
+        entries[path] = _top(entries[path], real_path(config, path))
+    return FileSet(owner, (path,), entries)
+
+
+def _top(source: Entry, live: Path) -> Entry:
+    """Give the listed path itself the owners and the mode that it has, as `cp` does.
+
+    A service could not enter a directory of `mktemp -d`, and a key must not become public because
+    the build has written it with the usual mode.
+    """
+    if not live.exists():
+        return source
+    present = Reader().parent(live)
+    return replace(present, content=source.content) if present.kind == source.kind else source
+
+
+# The helper's side.
+
+
+def _checked_bundle(job: Job) -> bytes:
+    config = load(Path(job.config_path), state_dir=job.state_dir, environ={}, is_root=True)
+    for service in config.services:
+        try:
+            with_env_file(service)
+        except UnusableFile as error:
+            hint = f"give it a source of its own: --file {service.environment_file}=SOURCE"
+            raise InvalidConfiguration(str(error), hint=hint) from None
+    if not job.force:
+        machine_faults.refuse(config, machine_faults.of_checks(config))
+    return pack(config, salt=b"")
+
+
+def main(job: Job) -> int:
+    try:
+        Path(job.result).write_bytes(_checked_bundle(job))
+    except NefiaError as error:
+        Path(job.result).write_bytes(msgspec.json.encode(error.to_json()))
+        return REFUSED
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(msgspec.json.decode(sys.argv[1], type=Job)))
