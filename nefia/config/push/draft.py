@@ -13,7 +13,7 @@ from attrs import frozen
 from msgspec import UNSET, UnsetType
 
 from nefia.base.errors import Conflict, NefiaError
-from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL, TRIALS_LEVEL
+from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.base.text import format_size
 from nefia.config.data_places import Place, local_data_of, places_by_service
 from nefia.config.files.sets import contents_of
@@ -29,15 +29,10 @@ from nefia.config.push.plan import PushPlan
 from nefia.config.push.rollback import for_rollback
 from nefia.config.push.source import Source
 from nefia.config.push.store import Version
-from nefia.config.schema import compose
-from nefia.config.schema.data import DATA_KEYS
-from nefia.config.schema.grants import GRANT_KEYS
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import MAX_SCRIPT_BYTES, files_of, named_paths
 
-KEY_LEVELS = dict.fromkeys(("accept_unfenced", *DATA_KEYS, *GRANT_KEYS), SAFE_DEFAULTS_LEVEL)
-KEY_LEVELS |= dict.fromkeys(("before_start", "before_start_timeout", "umask"), SAFE_DEFAULTS_LEVEL)
-KEY_LEVELS |= dict.fromkeys(("reload", "requires", "migrate", "migrate_timeout"), TRIALS_LEVEL)
+KEY_LEVELS = dict.fromkeys(("reload", "requires", "migrate", "migrate_timeout"), TRIALS_LEVEL)
 """The feature level from which a member can load a service with each of these keys."""
 
 
@@ -47,7 +42,7 @@ class Draft:
     """The encoded bundle."""
     has_file_sets: bool
     levels: dict[str, int]
-    """The kinds and keys that it uses, and the feature level that each of them needs."""
+    """The new keys that it uses, and the feature level that each of them needs."""
     changes: list[str] | None
     """Its differences from the version in force, or None if this node has no copy of that."""
     places: dict[str, list[Place]]
@@ -143,9 +138,8 @@ def _require_signed_bytes(running: Config, data: bytes, digest: bytes) -> None:
 
 def _levels(plan: PushPlan) -> dict[str, int]:
     sections = (each for each in plan.services() if isinstance(each, dict))
-    used = {(section.get("kind"), key) for section in sections for key in section}
-    used.discard((compose.KIND, "accept_local_data"))  # A project has always had this key.
-    return {key: level for key, level in KEY_LEVELS.items() if any(key == it for _, it in used)}
+    used = {key for section in sections for key in section}
+    return {key: level for key, level in KEY_LEVELS.items() if key in used}
 
 
 def data_after_rollback(
