@@ -11,7 +11,7 @@ from pathlib import Path
 
 import trio
 
-from nefia.base.errors import NefiaError, NotFound, Permission
+from nefia.base.errors import NefiaError, NotFound, PeerUnreachable, Permission
 from nefia.config.push.bundle import MAX_BUNDLE_BYTES, digest_of
 from nefia.config.push.history import History
 from nefia.config.push.store import PushStore, Version
@@ -58,6 +58,9 @@ class Bundles:
         return bool(report and report.may_lead and certificate and certificate.gets_files)
 
     def require_may_lead(self, peer: str) -> None:
+        """Raise Permission for a witness, and PeerUnreachable while that is not known yet."""
+        if self._node().member_health.report_of(peer) is None:
+            raise PeerUnreachable(f"it has no health report of {peer} yet")
         if not self.may_lead(peer):
             raise Permission(f"{peer} is not known to run services, and a witness gets no files")
 

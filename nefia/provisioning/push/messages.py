@@ -8,7 +8,7 @@ from typing import Any, TypeAlias
 
 from attrs import frozen
 
-from nefia.base.errors import NotMember, Permission
+from nefia.base.errors import NotMember, PeerUnreachable, Permission
 from nefia.config.push.store import Kept
 from nefia.net.call import Call, UnknownCall
 from nefia.node.node import Node
@@ -133,8 +133,10 @@ async def ask(node: Node, peer: str, request: Request, seconds: float) -> Answer
     """Send a request to another member. Raises its error, and like `Calls.ask`."""
     try:
         return await node.calls.ask(peer, CALLS[type(request)], request, seconds)
-    except UnknownCall, NotMember:
+    except NotMember:
+        # A node that has just joined has yet to get the log. It catches up like one that is down.
+        raise PeerUnreachable("it does not know this node as a member yet") from None
+    except UnknownCall:
         raise Permission(
-            f"{peer} does not accept configuration pushes",
-            hint="it must be a daemon with TLS, and know this node as a member",
+            f"{peer} does not accept configuration pushes", hint="it must be a daemon with TLS"
         ) from None

@@ -2,6 +2,7 @@
 
 import shutil
 from contextlib import suppress
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -13,6 +14,7 @@ from nefia.base.errors import (
     InvalidConfiguration,
     NefiaError,
     NoQuorum,
+    NotMember,
     Permission,
 )
 from nefia.config.push.bundle import KIND
@@ -186,6 +188,22 @@ async def test_a_member_that_has_just_gone_silent_does_not_hold_up_the_push(thre
     began = trio.current_time()
     assert [*(await three.push_script("n1", "second")).behind] == ["n3"]
     assert trio.current_time() - began < sender.STEP_SECONDS / 2
+
+
+@pytest.mark.parametrize("lacks", ["the members", "a health report"])
+async def test_a_node_that_has_only_just_joined_does_not_refuse_the_push(three, lacks):
+    """It knows nothing of the sender yet. Like a node that is down, it catches up later."""
+    joined = three.up["n3"].node
+    with pytest.MonkeyPatch.context() as patch:
+        if lacks == "the members":
+            refusal = Mock(side_effect=NotMember("n2 is not a member of this cluster"))
+            patch.setattr(three.daemons["n3"].receiver, "verify", refusal)
+        else:
+            patch.setattr(joined.member_health, "report_of", lambda _: None)
+        three.edit("n2", "second")
+        assert (await three.check("n2")).unreachable == ["n3"]
+        await three.push("n2")
+    await three.until(lambda: three.script("n3") == "second")
 
 
 async def test_files_must_be_durable_on_a_majority_of_the_servers(machines):
