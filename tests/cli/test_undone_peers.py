@@ -30,3 +30,4 @@ def test_it_names_them_while_a_restore_could_revive_them(tmp_path, level):
         notes = " ".join(notes_on_undone_peers(setup, config))
     assert ("phone of wg0" in notes) == (level == 11)
     assert "laptop" not in notes
+    assert notes.startswith("Before the upgrade:") == (level == 11)

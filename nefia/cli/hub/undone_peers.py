@@ -5,6 +5,7 @@ from base64 import b64decode
 from nefia.api.cluster import SnapshotRecords
 from nefia.base.errors import NefiaError
 from nefia.cli.framework import Setup
+from nefia.cli.hub.forwarding_steps import MARK
 from nefia.cli.old_daemon import status_before_upgrade
 from nefia.cli.paging import all_pages
 from nefia.cli.snapshot import named
@@ -29,7 +30,7 @@ def notes_on_undone_peers(setup: Setup, config: Config) -> list[str]:
     if not names:
         return []
     return [
-        f"A restore has undone these VPN peers: {named(names)}. After the upgrade, no "
+        f"{MARK} a restore has undone these VPN peers: {named(names)}. After the upgrade, no "
         "restore brings them back. If you need them, first restore a snapshot that has them, or "
         "later add each with nefia tunnel add --public-key."
     ]
