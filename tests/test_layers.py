@@ -165,10 +165,12 @@ OPENSSL_WRAPPER = "nefia.tls.openssl"
 
 
 HOMES = {
+    "nefia.migrations.assignments": "nefia.state",
     "nefia.migrations.carried_over": "nefia.config",
     "nefia.migrations.entries_format3": "nefia.state",
     "nefia.migrations.former_hooks": "nefia.config",
     "nefia.migrations.log_format3": "nefia.storage",
+    "nefia.migrations.lost_defaults": "nefia.state",
     "nefia.migrations.sentences": "nefia.api",
     "nefia.migrations.vpn_restores": "nefia.state",
 }

@@ -46,7 +46,11 @@ def checks_before_upgrade(setup: Setup) -> list[Check]:
 
     services = () if _is_upgraded(_members(setup)) else status.get("services", ())
     limits = {each["name"]: (each.get("stop_timeout_ms") or 0) / 1000 for each in services}
-    return [partial(_check_public_members, status), partial(check_stops, limits)]
+    return [
+        partial(_check_public_members, status),
+        partial(_check_ungrouped_staff, status),
+        partial(check_stops, limits),
+    ]
 
 
 def _members(setup: Setup) -> list[dict[str, Any]]:
@@ -75,6 +79,18 @@ def _check_public_members(status: dict[str, Any], config: Config) -> Iterator[Fi
                 f"is missing, and {fault['message']}. This version would refuse them; set up mTLS "
                 "(docs/operate/certificates.md). Only if a firewall admits nobody but the members, "
                 "write tls_enabled: false on each",
+            )
+
+
+def _check_ungrouped_staff(status: dict[str, Any], _: Config) -> Iterator[Finding]:
+    """0.10.0 has left the default to staff whose claims match no group. This version does not."""
+    for fault in status.get("faults", ()):
+        if fault["code"] == "access_people_ungrouped":
+            yield Finding(
+                ("services",),
+                f"has a portal with openid.groups, and {fault['message']}. With this version they "
+                "would be unmatched, and reach nothing, from their next sign-in. First give each a "
+                "group with nefia person set WHO --group NAME",
             )
 
 

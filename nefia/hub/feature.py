@@ -54,7 +54,6 @@ from nefia.hub.gateway.uplinks import Uplinks
 from nefia.hub.hubs import Hubs, tunnels_of
 from nefia.hub.link.foreign_links import ForeignLinks
 from nefia.hub.peers.replicated_state import ReplicaTunnelStore
-from nefia.hub.people import claim_mapping
 from nefia.hub.service import Tunnel
 from nefia.hub.standby import WORKING_KEYS, send_working_keys, stay_prepared, take_working_keys
 from nefia.hub.tunnel_changes import TunnelChanges
@@ -140,7 +139,6 @@ class HubServices:
             site.nursery.start_soon(self._enforcers.adopt_leftovers)
             site.nursery.start_soon(self._watches.adopt_leftovers)
             site.nursery.start_soon(stay_prepared, site.node, site.clock)
-            site.nursery.start_soon(claim_mapping.follow, site.node, site.clock)
         if site.has_guard or is_container():
             site.nursery.start_soon(self._exposure.run)
             site.nursery.start_soon(self._diverted.run)

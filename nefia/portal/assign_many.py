@@ -4,7 +4,6 @@ from msgspec.structs import replace
 from starlette.responses import Response
 
 from nefia.api.hub import assignments as api
-from nefia.api.hub.tunnels import Handover
 from nefia.base.errors import Conflict, InvalidArgument
 from nefia.config.tunnel import assignment_list
 from nefia.portal import gains, words
@@ -28,20 +27,16 @@ async def _take(visit: Visit, *, assigns: bool) -> Response:
         listed = assignment_list.read(visit.form["list"])
     except InvalidArgument as error:
         raise words.Invalid("list", error.message) from None
-    # The first dry run finds the devices that leave a person, and the second has their options.
-    with_keys = tuple(replace(each, keep_key=True) for each in listed)
-    keeping = await visit.site.ask(api.PortalAssignMany(visit.secret, with_keys, dry_run=True))
-    leavers = gains.leavers_among(each.handover for each in keeping.results)
+    # The first dry run finds the machines, and the second has the options for them.
+    ending = tuple(replace(each, end_key=True) for each in listed)
+    first = await visit.site.ask(api.PortalAssignMany(visit.secret, ending, dry_run=True))
+    leavers = gains.leavers_among(each.handover for each in first.results)
     has_answer = assigns and visit.form["leavers"] == leavers
-    in_use = [it.device for it in keeping.results if it.handover and _asks_once(it.handover)]
-    with_options = tuple(
-        _with_options(visit, row, asked, keeping.results[row].handover, has_answer=has_answer)
-        for row, asked in enumerate(listed)
-    )
-    preview = keeping
-    if with_options != listed:
-        listed = with_options
-        preview = await visit.site.ask(api.PortalAssignMany(visit.secret, listed, dry_run=True))
+    in_use = [it.device for it in first.results if it.handover and it.handover.needs_choice]
+    keeps = not (has_answer and visit.form["in_use"] == "end")
+    rows = zip(listed, first.results, strict=True)
+    listed = tuple(_with_options(asked, result, keeps=keeps) for asked, result in rows)
+    preview = await visit.site.ask(api.PortalAssignMany(visit.secret, listed, dry_run=True))
     is_decided = has_answer and (not in_use or visit.form["in_use"] in ("keep", "end"))
     is_confirmed = is_decided and not gains.needs_answer(visit, preview.regroupings)
     if is_confirmed or (assigns and await visit.is_repeat()):
@@ -60,36 +55,22 @@ async def _take(visit: Visit, *, assigns: bool) -> Response:
     return visit.page(
         "assignments",
         preview=preview,
-        listed=listed,
-        keeping=keeping.results,
         leavers=leavers,
         in_use=in_use,
         digest=gains.digest_of(preview.regroupings),
     )
 
 
-def _asks_once(handover: Handover) -> bool:
-    """An import leaves hundreds of such devices, so they share one question without a default."""
-    return handover.has_unknown_user and handover.keeps_key
-
-
 def _with_options(
-    visit: Visit, row: int, asked: api.Assignment, handover: Handover | None, *, has_answer: bool
+    asked: api.Assignment, result: api.AssignmentResult, *, keeps: bool
 ) -> api.Assignment:
-    """Add the row's checkboxes. At first the key ends, and a leaver's device loses its group."""
-    if handover is None or not handover.has_former_user:
+    """An import leaves hundreds of machines, so they share one answer about their keys.
+
+    A machine that is refused with its group is tried without it. The preview shows the change.
+    """
+    if result.handover is None:
         return asked
-    if handover.has_unknown_user:
-        ends_key = has_answer and visit.form["in_use"] == "end"
-        return replace(asked, end_key=ends_key, keep_key=not ends_key)
-    drops_group = handover.leaves_inactive_person
-    ends_key = True
-    if has_answer:
-        drops_group = bool(visit.form[f"drop_group_{row}"])
-        ends_key = bool(visit.form[f"end_key_{row}"])
-    return replace(
-        asked,
-        drop_group=drops_group and handover.own_group is not None,
-        end_key=ends_key and handover.keeps_key,
-        keep_key=not ends_key,
-    )
+    if result.handover.former_person:
+        return replace(asked, end_key=True)
+    ends_key = result.handover.needs_choice and not keeps
+    return replace(asked, end_key=ends_key, keep_key=not ends_key, drop_group=bool(result.problem))

@@ -18,17 +18,14 @@ class Link(NamedTuple):
     text: str
 
 
-_DEVICES = Link("/", "Open each of these devices, and give it a group")
+_DEVICES = Link("/", "Open each of these devices, and give its person a group")
 _GROUPLESS = Link("/groups", "See these devices under Groups, and give each a group")
 _RULES = Link("/access", "See the access rules")
 _RECHECKS = Link("/rechecks", "See who, and why")
 _MAINTENANCE = Link("#machines", "End the maintenance above, once it is over")
 
 LINKS: dict[type[Remark], Link] = {
-    access.PeopleUngrouped: Link("/people", "Give these people a group"),
     access.GroupLost: _GROUPLESS,
-    access.GroupPinned: _DEVICES,
-    access.GroupCopied: Link("/", "Open each of these devices, and confirm or change its group"),
     access.GroupMissing: _DEVICES,
     access.GroupsWithoutRules: Link("/groups", "See the groups, and move their people"),
     access.NothingBehindGateway: _RULES,
@@ -50,8 +47,6 @@ _DONE_IN_PORTAL = (
     _DEVICES,
     _GROUPLESS,
     _MAINTENANCE,
-    LINKS[access.PeopleUngrouped],
-    LINKS[access.GroupCopied],
 )
 """With these links, nobody needs the command line."""
 

@@ -64,7 +64,7 @@ async def add(visit: Visit) -> Response:
         if visit.submitted:
             name = visit.name(MAX_PEER_NAME_CHARACTERS)
             keys = _keys(visit, name)
-            settings = visit.expires(), visit.owner(), visit.form["group"]
+            settings = visit.expires(), visit.form["group"]
             effects = await gains.of_newcomers(visit, {name: visit.form["group"]})
             if question := await gains.question(visit, effects, back="/add"):
                 return question
@@ -154,7 +154,7 @@ async def device(visit: Visit) -> Response:
     peer = shown.device.peer
     # The form shows what is set for the device, and not what it has from its person.
     expires = visit.times.for_input(shown.device.own_expires_at)
-    form = visit.editor(owner=peer.owner, group=shown.device.own_group, expires=expires)
+    form = visit.editor(group=shown.device.own_group, expires=expires)
     person = await _person_of(visit, shown.device) if visit.me.is_admin else None
     known = api.Groups([])
     if visit.me.is_admin:
@@ -185,19 +185,18 @@ async def _person_of(visit: Visit, device: api.Device) -> Person | None:
 
 
 async def _save(visit: Visit) -> Response:
-    given, unset = visit.edits("owner", "group", "expires")
+    given, unset = visit.edits("group", "expires")
+    if visit.form["clear_label"]:
+        unset = (*unset, "owner")
     # Without a last day of its own, the device of somebody at the provider follows their sign-ins.
     renews = "expires" in unset and (await _shown(visit)).device.signs_in
     request = api.PortalSet(
         visit.secret,
         _name(visit),
         expires=visit.expires() if given["expires"] else None,
-        owner=visit.owner() if given["owner"] else "",
         group=given["group"],
         unset=tuple([each for each in unset if each != "expires" or not renews]),
         renews=renews,
-        is_own_group=True,
-        keep_key=bool(visit.form["keep_key"]),
     )
     if request.group or "group" in unset:
         preview = await visit.site.ask(replace(request, dry_run=True))

@@ -29,15 +29,8 @@ def digest_of(regroupings: Iterable[Regrouping]) -> str:
 
 
 def leavers_among(handovers: Iterable[Handover | None]) -> str:
-    """Identify whom each of these devices leaves, and whether that person has access.
-
-    That decides which boxes a page shows and ticks, so its answer counts only while this stays the
-    same.
-    """
-    left = [
-        (it.former_person, it.leaves_inactive_person, it.has_former_user) if it else None
-        for it in handovers
-    ]
+    """Identify whom each of these devices leaves. An answer counts only while that stays so."""
+    left = [(it.former_person, it.may_be_in_use) if it else None for it in handovers]
     return sha256(json.dumps(left).encode()).hexdigest()
 
 

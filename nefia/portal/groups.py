@@ -5,7 +5,6 @@ from urllib.parse import urlencode
 from starlette.responses import Response
 
 from nefia.api.hub import groups as api
-from nefia.base.text import listed
 from nefia.portal import gains, words
 from nefia.portal.visit import PAGE_ROWS, Visit
 
@@ -47,15 +46,9 @@ async def _move(visit: Visit) -> Response:
         return gains.page(visit, f"Move {counted} to {to}?", preview.regroupings, here)
     moved = await visit.change(api.PortalMovePeople(visit.secret, people, to))
     notice = f"{counted} moved to {to}."
-    if moved.left_open:
-        notice += (
-            " But this does not bind these devices, which only bear their names: "
-            f"{listed(moved.left_open)}. Give each to its user, or remove it."
-        )
     return visit.done(
         here,
         notice,
         in_effect=moved.in_effect,
         warnings=gains.warnings(moved.regroupings),
-        is_whole=not moved.left_open,
     )

@@ -1,4 +1,4 @@
-"""The pages that give a device to a person or to nobody: first to whom, and then what it keeps."""
+"""The pages that give a device to a person or to nobody: first to whom, and then its effect."""
 
 from urllib.parse import urlencode
 
@@ -7,6 +7,7 @@ from starlette.responses import Response
 
 from nefia.api.hub.people import PortalAssign, PortalPeople, PortalPerson
 from nefia.api.hub.portal import Device, PortalShow, refusal
+from nefia.base.errors import Conflict
 from nefia.portal import gains, words
 from nefia.portal.visit import PAGE_ROWS, Visit
 
@@ -25,17 +26,20 @@ async def assign(visit: Visit) -> Response:
 
 
 async def _give(visit: Visit, device: Device) -> Response:
-    """Ask first if the device has a person, has expired, or opens a guarded address."""
-    request = PortalAssign(visit.secret, visit.query("name"), visit.form["who"], keep_key=True)
-    kept = await visit.site.ask(replace(request, dry_run=True))
-    assert kept.handover is not None
-    dropped = await visit.site.ask(replace(request, drop_group=True, dry_run=True))
-    effects = [*kept.regroupings, *dropped.regroupings]
-    had_user = device.person or kept.handover.has_former_user
-    needs_answer = had_user or visit.form["confirmed"] or any(it.openings for it in effects)
-    leavers = gains.leavers_among([kept.handover])
-    has_answer = gains.is_confirmed(visit, effects) and visit.form["leavers"] == leavers
-    if needs_answer and not has_answer and not await visit.is_repeat():
+    """First show what the device will reach, and what becomes of its key."""
+    request = PortalAssign(visit.secret, visit.query("name"), visit.form["who"], end_key=True)
+    try:
+        preview = await visit.site.ask(replace(request, dry_run=True))
+    except Conflict as error:
+        if words.reason_of(error) != "bound" or not device.own_group:
+            raise
+        request.drop_group = True  # The machine's group is not its new person's.
+        preview = await visit.site.ask(replace(request, dry_run=True))
+    handover = preview.handover
+    assert handover is not None
+    leavers = gains.leavers_among([handover])
+    has_answer = gains.is_confirmed(visit, preview.regroupings) and visit.form["leavers"] == leavers
+    if not has_answer and not await visit.is_repeat():
         person = None
         if request.who:
             person = (await visit.site.ask(PortalPerson(request.who, secret=visit.secret))).person
@@ -43,15 +47,13 @@ async def _give(visit: Visit, device: Device) -> Response:
             "handover",
             device=device,
             person=person,
-            kept=kept,
-            dropped=dropped,
-            digest=gains.digest_of(effects),
+            preview=preview,
+            digest=gains.digest_of(preview.regroupings),
             leavers=leavers,
         )
-    request.drop_group = bool(visit.form["drop_group"])
-    request.end_key = bool(visit.form["end_key"])
-    # Only a box that was shown ticked, and was then cleared, keeps a former user's key.
-    request.keep_key = kept.handover.has_former_user and not request.end_key
+    if handover.former_person is None:
+        request.end_key = bool(visit.form["end_key"])
+        request.keep_key = not request.end_key
     given = await visit.change(request)
     return visit.done(
         f"/device?{urlencode({'name': given.device.peer.name})}",

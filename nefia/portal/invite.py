@@ -35,12 +35,11 @@ async def _choose_person(visit: Visit) -> Response:
     new_url = f"/invitations/new?{urlencode({'new': name})}"
     if name and not page.people:
         return RedirectResponse(new_url, 303)
-    guests = {each.subject.casefold() for each in page.people if each.issuer is None}
     return visit.page(
         "invite_whom",
         people=page.people,
         pages=visit.pages(page.cursor),
-        new_person="" if name.casefold() in guests else name,
+        new_person=name,
         new_url=new_url,
     )
 
@@ -87,7 +86,7 @@ async def _effects(
 ) -> list[Regrouping]:
     """Return what the person would gain, with their present devices and with the invited one."""
     if detail is None:
-        return [*await gains.of_newcomers(visit, {asked.name: asked.person_group or asked.group})]
+        return [*await gains.of_newcomers(visit, {asked.name: asked.person_group})]
     if asked.person_group or "group" in asked.person_unset:
         change = api.PortalSetPerson(
             detail.person.id,
@@ -98,7 +97,7 @@ async def _effects(
         )
         detail = await visit.site.ask(change)
     person = detail.person
-    group = person.group or asked.group or person.claimed_group or ""
+    group = person.group or person.claimed_group or ""
     known_groups = {each.group or "" for each in detail.devices}
     known_groups.update(each.group or "" for each in detail.regroupings)
     if group in known_groups:
@@ -123,7 +122,6 @@ def _request(visit: Visit, person: api.Person | None) -> api.PortalInvitePerson:
         name=name,
         valid=grants.days(visit, "valid", grants.VALID_DAYS),
         expires=grants.days(visit, "lasts", grants.ACCESS_DAYS),
-        group=visit.form["device_group"],
         person=person.id if person else "",
         new_person=new_person,
         person_group=given["group"],

@@ -33,9 +33,9 @@ async def add(visit: Visit) -> Response:
             if added.existed:
                 devices = listed([each.name for each in added.devices]) or "none"
                 raise words.Invalid(
-                    "name",
+                    "namesake",
                     f"{added.person.name} exists already, so nobody was added. Their devices: "
-                    f"{devices}. If you mean somebody else, enter another name.",
+                    f"{devices}.",
                 )
             return _done(visit, added, "was added")
     return visit.page("add_person", wrong=wrong)
@@ -80,11 +80,7 @@ async def _save(visit: Visit) -> Response:
         preview = await visit.site.ask(replace(request, dry_run=True))
         if question := await gains.question(visit, preview.regroupings, back=_url(preview.person)):
             return question
-    saved = await visit.change(request)
-    if saved.left_open and (request.group or request.expires):
-        notice = f"{saved.person.name} was saved, but this does not bind the devices below."
-        return _left_open(visit, saved, notice)
-    return _done(visit, saved, "was saved")
+    return _done(visit, await visit.change(request), "was saved")
 
 
 async def suspend(visit: Visit) -> Response:
@@ -156,15 +152,11 @@ def _url(person: api.Person) -> str:
 
 
 def _shut_out(visit: Visit, leaver: api.PersonDetail, done: str) -> Response:
-    """Report no success while a device with the leaver's name works. Their page lists those."""
+    """Report no success while a device that may be the leaver's works. Their page lists those."""
     if not leaver.left_open:
         return _done(visit, leaver, done)
-    notice = f"Access has not ended. {leaver.person.name} is suspended, but see the devices below."
-    return _left_open(visit, leaver, notice)
-
-
-def _left_open(visit: Visit, detail: api.PersonDetail, notice: str) -> Response:
-    return visit.done(_url(detail.person), notice, in_effect=detail.in_effect, is_whole=False)
+    notice = f"{leaver.person.name} is suspended, but may still have one of the devices below."
+    return visit.done(_url(leaver.person), notice, in_effect=leaver.in_effect, is_whole=False)
 
 
 def _done(visit: Visit, detail: api.PersonDetail, done: str) -> Response:

@@ -13,7 +13,6 @@ from starlette.responses import Response
 
 from nefia.api.hub import portal as api
 from nefia.api.hub.people import Person
-from nefia.api.hub.tunnels import MAX_OWNER_CHARACTERS
 from nefia.api.values import Duration
 from nefia.portal.site import SIGN_IN, Form, Site, is_secret
 from nefia.portal.times import Times
@@ -135,11 +134,6 @@ class Visit:
         if not 0 < len(name) <= most:
             raise Invalid("name", f"Enter a name of up to {most} characters.")
         return name
-
-    def owner(self) -> str:
-        if len(self.form["owner"]) > MAX_OWNER_CHARACTERS:
-            raise Invalid("owner", f"Use at most {MAX_OWNER_CHARACTERS} characters.")
-        return self.form["owner"]
 
     def expires(self) -> Duration | None:
         """Return the time until the last minute of the chosen day."""

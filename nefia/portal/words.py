@@ -48,16 +48,11 @@ _OF_FIELDS = {
         "This is not a WireGuard key. A key has 44 characters and ends in =.",
     ),
     "key_known": ("public_key", "This key is or was in use. Make a new one."),
-    "bad_owner": ("owner", "Use one line of ordinary text."),
-    "only_a_label": (
-        "owner",
-        "An owner is only a label, so the group, last day and suspension of that person would not "
-        "apply. Give the device to its person instead. For a new device, send an invitation.",
-    ),
+    "bad_owner": ("", "Use one line of ordinary text."),
     "other_hands": (
         "keep_key",
         "A new name does not end the former user's copy of the file. To hand a device on, give it "
-        "to another person on its page, and end its key there.",
+        "to another person on its page.",
     ),
     "bad_group": ("group", f"Use up to 40 {_NAME_RULE}"),
     "bad_device_group": ("device_group", f"Use up to 40 {_NAME_RULE}"),
@@ -65,15 +60,15 @@ _OF_FIELDS = {
 _OF_FORMS = {
     "needs_expiry": "This person's other devices each have a last day, which would not bind this "
     "one. Set when their access ends, or how long this device lasts.",
-    "needs_group": "Without a group, this device may reach more than this person's other devices. "
-    "Give the person or the device a group.",
+    "needs_group": "This person has no group yet, which their company account decides. "
+    "Have them sign in once, or give them a group.",
     "no_address": "The VPN has no free address left. Whoever runs it needs to make room.",
     "routed": "Whole networks are reached through this device. An administrator can disable it "
     "here. Everything else, also enabling it again, is done on the command line.",
     "shared": "This device also belongs to another tunnel, so it can be changed only on the "
     "command line.",
-    "in_file": "This device is written in the tunnel's file, which holds no owner, group or end of "
-    "access. On the command line, nefia tunnel import moves it to the cluster.",
+    "in_file": "This device is written in the tunnel's file, which holds no person, group or end "
+    "of access. On the command line, nefia tunnel import moves it to the cluster.",
     "disabled": "An administrator has disabled a device of yours. Ask them to enable or remove it.",
     "restricted": "An administrator has set a group or a last day for a device of yours. Ask them "
     "to remove it, or to invite another. If it is lost, give it a new key.",
@@ -155,13 +150,11 @@ def mistakes() -> Iterator[dict[str, str]]:
         if not reason or reason in _NOT_OF_FORMS:
             raise
         field, text = _OF_FIELDS.get(reason) or ("", refusal(reason))
-        if reason in ("bad_policy", "bears_name"):
+        if reason == "bad_policy":
             text = in_full(error)
-        if reason == "known_person":
-            text = f"{error.message}. Look under People. For somebody else, enter another name."
-        if reason == "alike":
+        if reason in ("known_person", "alike"):
             field = "namesake"
-            text = f"{error.message}, so nothing was changed."
+            text = f"{error.message}, so nothing was changed. Look under People."
         if free_name := error.details.get("free_name"):
             text = f"{text.removesuffix('.')}, such as {free_name}."
         if person := error.details.get("person"):

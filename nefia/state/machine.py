@@ -21,7 +21,7 @@ from typing import Any
 
 from nefia.base.errors import InvalidArgument, NotFound, OtherMachine
 from nefia.base.feature_levels import TRIALS_LEVEL
-from nefia.migrations import vpn_restores
+from nefia.migrations import assignments, lost_defaults, vpn_restores
 from nefia.migrations.entries_format3 import Format3Change
 from nefia.raft.configuration import RECOVERED, REMOVED, Configuration
 from nefia.raft.timing import MAX_EPOCHS_AHEAD, epoch_of, first_of_epoch
@@ -86,10 +86,10 @@ from nefia.state.records import (
 from nefia.state.restore import Part, PendingRestore
 from nefia.state.sessions import Sessions
 from nefia.state.tables import DIGEST_BYTES, DIGEST_MODULUS, hash_sum
+from nefia.state.tunnels import holders
 from nefia.state.tunnels.approvals import Approvals
 from nefia.state.tunnels.connection_log import room_bytes
 from nefia.state.tunnels.dns import set_dns
-from nefia.state.tunnels.holders import add_device
 from nefia.state.tunnels.moves import move_person
 from nefia.state.tunnels.passkeys import Passkeys
 from nefia.state.tunnels.peers import Tunnels, find_conflict
@@ -253,14 +253,15 @@ class Machine:
         people = People(self.tunnels)
         passkeys = Passkeys(self.tunnels)
         approvals = Approvals(self.tunnels)
+        add_peer = partial(holders.refusing, holders.add_peer, tunnels)
         return {
-            commands.AddTunnelPeer: self.tunnels.add,
+            commands.AddTunnelPeer: add_peer,
             commands.RemoveTunnelPeer: self.tunnels.remove,
             commands.RestoreTunnelPeers: _weakly(self._restore_part),
-            commands.AddTunnelPeerV3: self.tunnels.add,
+            commands.AddTunnelPeerV3: add_peer,
             commands.RemoveTunnelPeerV3: self.tunnels.remove,
             commands.RestoreTunnelPeersV3: _weakly(self._restore_part),
-            commands.AddTunnelPeerV4: self.tunnels.add,
+            commands.AddTunnelPeerV4: add_peer,
             commands.RemoveTunnelPeerV4: self.tunnels.remove,
             commands.RestoreTunnelPeersV4: _weakly(self._restore_part),
             commands.RestoreRecords: _weakly(self._restore_part),
@@ -281,15 +282,16 @@ class Machine:
             commands.SetLogRetention: self.tunnels.connection_log.set_retention,
             commands.SetLogRetentionV7: self.tunnels.connection_log.set_retention_without_reviving,
             commands.EraseConnections: self.tunnels.connection_log.erase,
-            commands.AddGrant: people.add_grant,
+            commands.AddGrant: partial(holders.refusing, holders.add_grant, tunnels),
             commands.RevokeGrants: self.tunnels.grants.revoke,
             commands.AddPeerByGrant: visitors.add,
             commands.ChangePeerByGrant: visitors.change,
             commands.RenewDevices: visitors.renew,
             commands.ChangePerson: people.change,
             commands.VouchForPerson: people.vouch,
-            commands.AddDeviceOfPerson: lambda command, now: add_device(tunnels, command, now),
-            commands.AssignDevice: people.assign,
+            commands.AddDeviceOfPerson: partial(holders.refusing, holders.add_device, tunnels),
+            commands.GiveDevice: partial(holders.refusing, holders.give_device, tunnels),
+            commands.AssignDevice: partial(assignments.assign, tunnels),
             commands.ChangeTogether: _weakly(self._change_together),
             commands.ChangeWithHistory: _weakly(self._change_with_history),
             commands.AddPasskey: passkeys.add,
@@ -471,6 +473,7 @@ class Machine:
         if configuration.features >= TRIALS_LEVEL:
             self._queue.begin_evicting()
             self.budget.spare_bytes = 0
+            lost_defaults.end(self.tunnels)
         self._history.configured(index, term, self.time_ms, configuration)
         if configuration.note.kind == RECOVERED:  # A restore from a backup begins like this too.
             self.tunnels.void_after_recovery()

@@ -119,6 +119,15 @@ def test_the_check_refuses_while_older_members_use_public_addresses(node, codes,
     assert ("tls_enabled: false on each" in checked.stderr) == is_refused
 
 
+def test_the_check_refuses_while_staff_would_lose_the_default(node):
+    node.load()
+    fault = {"code": "access_people_ungrouped", "message": "devices of Bob have no group"}
+    with FakeDaemon(node.state_dir, is_exact=True, status={"feature_level": 11, "faults": [fault]}):
+        checked = node.check()
+    assert checked.exit_code == 2
+    assert "nefia person set WHO --group NAME" in " ".join(checked.stderr.split())
+
+
 def add_service(machine, service):  # noqa: F811 - a fixture
     with (machine.etc / "nefia.yaml").open("a") as file:
         file.write(f"  - {json.dumps(service)}\n")

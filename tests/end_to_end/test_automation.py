@@ -200,12 +200,13 @@ def give_access(run, machine: ManualMachine) -> None:
     assert run("tunnel reissue --outdated")["invited"] == []
     assert run("person unassigned")["count"]
     machine.install("/run/home/list.csv", "laptop, Tom\n", 0o600)
-    assert run("person assign-many list.csv")["changed"]
+    assert run("person assign-many list.csv --keep-key")["changed"]
     for command in (
         "add Ann",
         "assign Ann laptop",
         "set Ann --group a",
-        "unassign laptop --keep-key",
+        "merge Tom Ann --yes",
+        "unassign laptop",
         "list",
     ):
         run(f"person {command}")

@@ -127,18 +127,15 @@ def test_yesterdays_policy_file_does_not_reopen_payroll(hub):
     until(lambda: hub.opens(STORAGE), "the file is in force")
 
 
-def test_a_contractors_device_without_a_group_does_not_get_the_default(hub):
+def test_a_contractors_second_device_has_her_group_and_not_the_default(hub):
     hub.connect(hub.add("phone"))
     hub.run(f"tunnel access allow contractors {STORAGE}")
     hub.add("laptop", "--group contractors")
     for command in ("add Gina", "assign Gina laptop --keep-key", "assign Gina phone --keep-key"):
         hub.run(f"person {command}")
 
-    assert not hub.opens(OFFICE)
-    assert not hub.opens(STORAGE)
-
-    hub.run("person set Gina --group contractors")
     until(lambda: hub.opens(STORAGE), "the phone has her group")
+    assert not hub.opens(OFFICE)
 
 
 def test_a_node_that_cannot_close_the_members_ports_is_unfit_and_runs_on(workdir):

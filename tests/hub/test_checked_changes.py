@@ -6,10 +6,9 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-import trio
 
 from nefia.base.clock import TrioNodeClock
-from nefia.base.errors import Conflict, NoLeader, ServiceFailed
+from nefia.base.errors import Conflict, ServiceFailed
 from nefia.config.schema.services import CommandConfig, WireguardConfig
 from nefia.hub import feature, service
 from nefia.hub.access import events, tables
@@ -19,7 +18,7 @@ from nefia.hub.dns import dnsmasq
 from nefia.hub.dns import service as dns_service
 from nefia.hub.peers.admission import PeerRegistry
 from nefia.hub.peers.replicated_state import registry_of
-from nefia.hub.people import claim_mapping
+from nefia.hub.standby import stay_prepared
 from nefia.hub.tunnel_changes import TunnelChanges
 from nefia.state.commands import AddTunnelPeer, AddTunnelPeerV4
 from nefia.state.records import TunnelAccess
@@ -67,12 +66,12 @@ async def test_an_edit_is_compared_with_the_file_that_was_loaded(tmp_path):
 
 
 @pytest.mark.parametrize("has_guard", [True, False])
-def test_only_a_node_with_a_guard_checks_its_kernel_and_follows_the_claims(has_guard):
+def test_only_a_node_with_a_guard_checks_its_kernel_and_stays_prepared(has_guard):
     site = Mock(has_guard=has_guard, clock=Mock(now=lambda: 0))
     hub = feature.HubServices(site)
     hub.configure([WG0])
     started = [each.args for each in site.nursery.start_soon.call_args_list]
-    assert ((claim_mapping.follow, site.node, site.clock) in started) == has_guard
+    assert ((stay_prepared, site.node, site.clock) in started) == has_guard
     assert ("nftables of wg0" in [each.name for each in hub.conditions([WG0])]) == has_guard
     site.node.change_checks.append.assert_called_once_with(hub._changes.check)
     assert (hub._changes.note_loaded, [WG0]) in started
@@ -87,21 +86,6 @@ async def test_the_kernel_is_probed_only_by_root_and_until_it_has_passed(monkeyp
     [condition] = KernelCheck(enforcers, TrioNodeClock()).conditions(services)
     assert [await condition.ask(), await condition.ask()] == ["", ""]
     assert probe.call_count == probes
-
-
-@pytest.mark.simulated
-async def test_the_claim_mapping_is_recorded_once_a_tunnel_is_up(monkeypatch, nursery):
-    tunnel = SimpleNamespace(is_up=False, store=SimpleNamespace(configured=tuple))
-    change = AsyncMock(side_effect=[NoLeader("not yet"), None])
-    replica = SimpleNamespace(feature_level=11, change=change)
-    node = SimpleNamespace(replica=replica, machine=at_level().machine)
-    monkeypatch.setattr(claim_mapping, "tunnels_of", lambda _: {"wg0": tunnel})
-    nursery.start_soon(claim_mapping.follow, node, TrioNodeClock())
-    await trio.sleep(2.5 * claim_mapping.POLL_SECONDS)
-    assert change.await_count == 0
-    tunnel.is_up = True
-    await trio.sleep(2 * claim_mapping.POLL_SECONDS)
-    assert change.await_count == 2
 
 
 @pytest.mark.parametrize(("owner", "starts"), [("wg1", True), ("renamed", False)])

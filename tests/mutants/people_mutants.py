@@ -4,8 +4,7 @@ from tests.mutants.mistakes import Mutant
 
 RULE = "nefia/state/tunnels/rule.py"
 PEOPLE = "nefia/state/tunnels/people.py"
-SOURCES = "nefia/state/tunnels/group_sources.py"
-PROFILES = "nefia/state/tunnels/profiles.py"
+HOLDERS = "nefia/state/tunnels/holders.py"
 VISITORS = "nefia/state/tunnels/visitors.py"
 CLAIMS = "nefia/hub/peers/claims.py"
 PROVIDER = "nefia/hub/actions/provider.py"
@@ -29,19 +28,12 @@ PEOPLE_MUTANTS = (
     _mutant("a refused person stays", RULE, "person.is_refused"),
     _mutant("a device escapes the group", RULE, "if person.group:", "if False:"),
     _mutant("a recheck changes no group", RULE, "if claimed is None:", "if True:"),
-    _mutant("claims override a device's group", RULE, "profile.is_group_fixed"),
-    _mutant("claims reach a routed peer", RULE, "None if is_routed(peer) else ", ""),
     _mutant("a lost group is the default", RULE, "LOST if profile.has_lost_group else ", ""),
-    _mutant("a deleted group pins a device", PROFILES, "command.copies_nothing"),
-    _mutant("a hand-over copies the group", PEOPLE, "command.copies_nothing"),
-    _mutant(
-        "a hand-over loses nothing", SOURCES, "former.group or rule.claimed_group(peer, former)"
-    ),
-    _mutant(
-        "a route loses nothing",
-        SOURCES,
-        "bool(rule.person_of(profile.identity, people).claimed_group)",
-    ),
+    _mutant("a key leaves its person", HOLDERS, "if not command.rotation:", "if False:"),
+    _mutant("a spare gets the default", HOLDERS, "to is None,", "False,"),
+    _mutant("a second group is accepted", HOLDERS, 'asked not in ("", group)'),
+    _mutant("a guest's other device changes its group", HOLDERS, "it != asked and name != but"),
+    _mutant("staff get a router", HOLDERS, "not all(map(is_host, allowed_ips))"),
     _mutant("no limit binds", RULE, "person.device_limit is None", "True"),
     _mutant("an invitation outlasts its sponsor", RULE, "grant.people", "grant.people[:1]"),
     _mutant("the hub ignores people", ADMISSION, "p.identity in out"),
@@ -60,7 +52,6 @@ PEOPLE_MUTANTS = (
     ),
     _mutant("a refusal ends no sign-in", PEOPLE, "grants.remove(sign_in.hash)", "pass"),
     _mutant("a recheck changes no role", PEOPLE, "claims=command.claims", "claims=sign_in.claims"),
-    _mutant("an assigned device loses its group", SOURCES, "bool(to and profile.group)"),
     _mutant(
         "a refused sign-in changes nothing",
         PROVIDER,
@@ -72,15 +63,15 @@ PEOPLE_MUTANTS = (
     _mutant(
         "no match gets the default",
         CLAIMS,
-        "openid.groups and not _was_left_ungrouped(person, devices)",
+        "UNMATCHED if openid.groups else ",
+        "",
     ),
-    _mutant("a rollback leaves the default", CLAIMS, "person.is_unmapped"),
     _of_lists(
         "no steps are rehearsed",
         "nefia/state/tunnels/together.py",
         "if len(steps) > 1:",
         "tests/state/test_together.py",
-        "return _take(tunnels, steps, now)\n    if False:",
+        "return take(tunnels, steps, now)\n    if False:",
     ),
     _of_lists(
         "a form has no request id",

@@ -46,7 +46,7 @@ async def moving(web, admin):
 
 async def assigning(web, admin):
     await web.office.ask("person_set", who="Ivy", group="finance")
-    await web.office.tunnel("set", name="tablet", owner="Zoe")
+    await web.office.ask("person_assign", service="wg0", name="tablet", who="Ann", keep_key=True)
     form = await admin.open("/people/assign")
     page = await admin.press(form, "Preview", list="tablet,Zoe\npc,Ivy\nmac,Ivy")
     return page, "Assign devices", "3 devices is assigned. This has opened"
@@ -118,7 +118,7 @@ async def test_the_same_move_from_a_later_page_is_made_again(web, admin):
 
 async def test_a_repeated_list_gets_its_first_answer_from_another_node(web, admin):
     async def assign(rows):
-        rows = [each | {"keep_key": True} for each in rows]
+        rows = [each | {"end_key": True} for each in rows]
         params = {"service": "wg0", "assignments": rows, "request_id": "once"}
         return await web.office.ask("person_assign_many", **params)
 

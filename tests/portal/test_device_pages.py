@@ -55,12 +55,12 @@ async def test_the_list_has_pages_a_search_and_connected_devices_first(web, monk
 async def test_adding_a_device(web):
     admin = await web.admin()
     form = await admin.follow(await admin.open("/"), "Add device")
-    typed = {"name": "front desk", "owner": ODD, "group": "guests", "expires": in_days(3)}
+    typed = {"name": "front desk", "group": "guests", "expires": in_days(3)}
     web.refuses["portal_show"] = NoLeader("it comes after the change")
     page = await admin.press(form, "Add device", **typed)
 
     peer = await web.office.peer("front-desk")
-    assert (peer["owner"], peer["group"]) == (ODD, "guests")
+    assert (peer["person"], peer["group"]) == (None, "guests")
     assert peer["public_key"] == public_key_of(page.private_key)
     reloaded = await admin.press(form, "Add device", **typed)
     assert "If you have saved it, you are done" in reloaded.text
@@ -104,13 +104,12 @@ async def test_a_form_gives_each_name_a_key_of_its_own(web):
 async def test_bad_input_is_kept_and_explained(web):
     admin = await web.admin()
     page = await admin.open("/add")
-    good = {"name": "tablet", "owner": ODD, "group": "guests", "expires": in_days(3)}
+    good = {"name": "tablet", "group": "guests", "expires": in_days(3)}
     for field, value, says in [
         ("name", "", "Enter a name"),
         ("name", "x" * 41, "40 characters"),
         ("name", "a/b", "letters, digits"),
         ("name", "printer", "has this name already"),
-        ("owner", "x" * 256, "255 characters"),
         ("group", "a b", "letters, digits"),
         ("expires", "soon", "Enter a date"),
         ("expires", in_days(-1), "is over"),
@@ -131,13 +130,11 @@ async def test_saving_changes_only_what_was_edited(web):
     page = await admin.open("/device?name=tablet")
     before = (await web.office.tunnel("set", name="tablet", group="guests"))["peer"]
 
-    page = await admin.press(page, "Save", owner="Support")
-    page = await admin.press(page, "Save", keep_key="yes")
-    assert await web.office.peer("tablet") == before | {"owner": "Support"}
+    page = await admin.press(page, "Save", clear_label="yes")
+    assert await web.office.peer("tablet") == before | {"owner": None}
     page = await admin.press(page, "Save", expires=in_days(400))
     assert (await web.office.peer("tablet"))["expires_at"] > before["expires_at"]
-    page = await admin.press(page, "Save", owner="", group="", expires="")
-    page = await admin.press(page, "Save", keep_key="yes")
+    page = await admin.press(page, "Save", group="", expires="")
     unset = dict.fromkeys(("owner", "group", "expires_at"))
     assert await web.office.peer("tablet") == before | unset
     assert "was saved" in (await admin.press(page, "Save")).text

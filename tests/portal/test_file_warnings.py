@@ -58,7 +58,7 @@ async def test_a_file_is_outdated_until_it_is_replaced_or_corrected(web, monkeyp
     await office.tunnel("import", peers=[{"name": "b", "public_key": new_key()}])
     monkeypatch.setattr(hubs, "_endpoint_of", lambda *_: "vpn.example.com:51820")
     await office.tunnel("set", name="a", allowed_ips=["10.77.0.20"])
-    await office.tunnel("set", name="b", owner="sales")
+    await office.tunnel("set", name="b", group="sales")
     assert await outdated(office) == {"a": ["Address", "Endpoint"], "b": ["Endpoint"]}
     assert "Address, Endpoint" in (await browser.open("/device?name=a")).text
     listed = await browser.open("/?show=outdated")

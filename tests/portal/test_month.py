@@ -20,7 +20,7 @@ OPENS = "This opens 10.99.0.20 (payroll) on 443/tcp to"
 
 @pytest.fixture
 async def admin(web):
-    """Lea's laptop has the group finance. Ann and Ben are staff, and Ivy has no group."""
+    """Lea is in finance. Ann and Ben are staff, and Ivy has no group."""
     await web.office.tunnel("access_apply", policy=POLICY)
     for name, device, group in (
         ("Lea", "laptop", "finance"),
@@ -44,52 +44,42 @@ async def group_of(web, device):
     return (await web.office.peer(device))["group"]
 
 
-@pytest.mark.parametrize("button", ["Give it to Ivy", "Give it to nobody"])
-async def test_a_leavers_laptop_loses_its_group_and_key_unless_that_is_unticked(web, admin, button):
+@pytest.mark.parametrize("has_left", [True, False])
+@pytest.mark.parametrize(
+    ("button", "group"), [("Give it to Ivy", None), ("Give it to nobody", "(lost)")]
+)
+async def test_a_laptop_leaves_its_key_and_its_group_behind(web, admin, has_left, button, group):
     key = (await web.office.peer("laptop"))["public_key"]
-    await end_all_access(admin, await person_page(admin, "Lea"))
+    if has_left:
+        await end_all_access(admin, await person_page(admin, "Lea"))
 
     question = await admin.press(await admin.open("/device/assign?name=laptop"), button)
-    assert ticked(question) == ["drop_group", "end_key"]
-    assert OPENS in question.one(id="kept").text
-    assert "reaches nothing" in question.one(id="dropped").text
-    assert (await web.office.peer("laptop"))["state"] == "disabled"
+    assert not question.all("input", type="checkbox")
+    assert "loses its key" in question.text
+    assert OPENS not in question.text
+    assert (await web.office.peer("laptop"))["public_key"] == key
 
     device = await admin.press(question, button)
     assert "Needs a new file" in device.text
-    assert await group_of(web, "laptop") == "(lost)"
+    assert await group_of(web, "laptop") == group
     assert (await web.office.peer("laptop"))["public_key"] != key
 
 
-async def test_an_active_persons_laptop_keeps_its_group_and_the_history_has_the_gain(web, admin):
-    question = await admin.press(await admin.open("/device/assign?name=laptop"), "Give it to Ivy")
-    assert ticked(question) == ["end_key"]
-
-    assert "This has opened payroll." in (await admin.press(question, "Give it to Ivy")).text
-    assert "laptop of Ivy" in (await admin.open("/history?search=payroll")).text
-
-
-@pytest.mark.parametrize("is_list", [False, True])
 @pytest.mark.parametrize("clears_box", [False, True])
-async def test_a_disabled_laptops_key_ends_unless_its_box_is_cleared(
-    web, admin, is_list, clears_box
-):
-    await web.office.tunnel("disable", name="laptop")
-    key = (await web.office.peer("laptop"))["public_key"]
-    if is_list:
-        box, button = "end_key_0", "Assign devices"
-        question = await admin.press(
-            await admin.open("/people/assign"), "Preview", list="laptop,Ivy"
-        )
-    else:
-        box, button = "end_key", "Give it to Ivy"
-        question = await admin.press(await admin.open("/device/assign?name=laptop"), button)
-    assert ticked(question) == [box]
+@pytest.mark.parametrize(("who", "group"), [("Ivy", "finance"), ("Ann", "staff")])
+async def test_a_machines_key_ends_unless_its_box_is_cleared(web, admin, clears_box, who, group):
+    key = await add(web, "tablet", group="finance")
+    button = f"Give it to {who}"
+    question = await admin.press(await admin.open("/device/assign?name=tablet"), button)
+    assert ticked(question) == ["end_key"]
+    assert (OPENS in question.text) == (group == "finance")
+    assert ("loses the group finance" in question.text) == (group != "finance")
 
-    await admin.press(question, button, **({box: None} if clears_box else {}))
+    await admin.press(question, button, **({"end_key": None} if clears_box else {}))
 
-    assert (await web.office.ask("person_show", who="Ivy"))["devices"]
-    assert ((await web.office.peer("laptop"))["public_key"] == key) == clears_box
+    assert (await web.office.ask("person_show", who=who))["person"]["group"] == group
+    assert await group_of(web, "tablet") == group
+    assert ((await web.office.peer("tablet"))["public_key"] == key) == clears_box
 
 
 async def test_a_handover_that_is_sent_again_ends_no_later_key(web, admin):
@@ -103,32 +93,28 @@ async def test_a_handover_that_is_sent_again_ends_no_later_key(web, admin):
     assert await web.office.peer("laptop") == peer
 
 
-async def test_a_list_of_assignments_offers_the_same(web, admin):
-    await web.office.ask("person_suspend", who="Lea")
+@pytest.mark.parametrize("answer", ["keep", "end"])
+async def test_a_list_asks_once_about_its_machines_and_keeps_no_persons_key(web, admin, answer):
+    key = await add(web, "tablet", group="finance")
     form = await admin.open("/people/assign")
-    preview = await admin.press(form, "Preview", list="laptop,Ivy\npc,Ben")
-    assert ticked(preview) == ["drop_group_0", "end_key_0", "end_key_1"]
-    assert OPENS not in preview.text
+    preview = await admin.press(form, "Preview", list="laptop,Ivy\ntablet,Ben")
+    assert preview.text.count("Loses its key") == 1
+    assert "Was finance" in preview.text
 
-    preview = await admin.press(preview, "Assign devices", drop_group_0=None)
-    assert f"{OPENS} laptop of Ivy" in preview.text
-    assert (await web.office.peer("laptop"))["state"] == "disabled"
+    await admin.press(preview, "Assign devices", in_use=answer)
 
-    await admin.press(preview, "Assign devices")
-    assert await group_of(web, "laptop") == "finance"
+    assert await group_of(web, "tablet") == "staff"
+    assert ((await web.office.peer("tablet"))["public_key"] == key) == (answer == "keep")
     assert "Needs a new file" in (await admin.open("/device?name=laptop")).text
 
 
-@pytest.mark.parametrize(
-    "way", ["person", "cleared", "device", "add", "invite new", "invite known", "invite device"]
-)
+@pytest.mark.parametrize("way", ["person", "device", "add", "invite new", "invite known"])
 async def test_each_way_into_finance_asks_first(web, admin, way):
     await web.office.ask("person_set", who="Lea", group="staff")
     await add(web, "tablet", group="staff")
     ids = {it["name"]: it["id"] for it in (await web.office.ask("person_list"))["people"]}
     url, button, typed = {
         "person": (f"/person?id={ids['Ann']}", "Save", {"group": "finance"}),
-        "cleared": (f"/person?id={ids['Lea']}", "Save", {"group": ""}),
         "device": ("/device?name=tablet", "Save", {"group": "finance"}),
         "add": ("/add", "Add device", {"name": "new", "group": "finance"}),
         "invite new": (
@@ -140,11 +126,6 @@ async def test_each_way_into_finance_asks_first(web, admin, way):
             f"/invitations/new?person={ids['Ann']}",
             "Create link",
             {"name": "new", "group": "finance"},
-        ),
-        "invite device": (
-            f"/invitations/new?person={ids['Ivy']}",
-            "Create link",
-            {"name": "new", "device_group": "finance"},
         ),
     }[way]
     before = web.office.tunnels.digest()
@@ -207,22 +188,6 @@ async def test_a_team_is_dissolved(web, admin):
     assert history.text.count("pc of Ann, mac of Ben") == 1
 
 
-async def test_a_move_that_leaves_a_labelled_device_is_no_success(web, admin):
-    await add(web, "tablet", owner="Ann", group="staff")
-    await add(web, "bens-phone")
-    await add(web, "scanner")
-    staff = await admin.open("/group?name=staff")
-    everybody = {each.attrs["name"]: "yes" for each in staff.all("input", type="checkbox")}
-    question = await admin.press(staff, "Move", group="guests", **everybody)
-
-    moved = await admin.press(question, "Confirm")
-
-    notice = moved.one("p", role="status")
-    assert "which only bear their names: tablet." in notice.text
-    assert notice.attrs["class"] == "notice bad"
-    assert [await group_of(web, each) for each in ("pc", "tablet")] == ["guests", "staff"]
-
-
 async def test_nobody_moves_if_one_of_them_cannot(web, admin):
     await web.office.tunnel("set", name="mac", allowed_ips=["10.77.0.20", "192.168.9.0/24"])
     staff = await admin.open("/group?name=staff")
@@ -267,19 +232,21 @@ async def test_a_group_in_another_case_is_named_as_such_and_its_device_is_not_gr
 
 
 @pytest.mark.parametrize("is_list", [False, True])
-async def test_a_handover_asks_again_if_its_person_has_left_since_the_question(web, admin, is_list):
+async def test_a_handover_asks_again_if_the_device_has_changed_hands_since_the_question(
+    web, admin, is_list
+):
     if is_list:
         button = "Assign devices"
         question = await admin.press(await admin.open("/people/assign"), "Preview", list="pc,Ivy")
     else:
         button = "Give it to Ivy"
         question = await admin.press(await admin.open("/device/assign?name=pc"), button)
-    await web.office.ask("person_suspend", who="Ann")
+    await web.office.ask("person_assign", service="wg0", name="pc", who="Ben", end_key=True)
 
     again = await admin.press(question, button)
 
-    assert [each.removesuffix("_0") for each in ticked(again)] == ["end_key"]
-    assert (await web.office.peer("pc"))["state"] == "disabled"
+    assert "Ben" in again.text
+    assert (await web.office.peer("pc"))["owner"] == "Ben"
 
 
 async def test_a_handover_is_found_in_the_history_by_both_names(web, admin):
@@ -289,12 +256,13 @@ async def test_a_handover_is_found_in_the_history_by_both_names(web, admin):
 
     for name in ("Lea", "Ivy"):
         history = await admin.open(f"/history?search={name}")
-        assert "(Lea), and has lost its own group and its key" in history.text
+        assert "(Lea), and has lost its key" in history.text
     assert "Needs a new file" in (await person_page(admin, "Ivy")).text
 
 
 async def test_an_own_group_that_the_persons_overrides_is_shown(web, admin):
     await web.office.ask("person_set", who="Lea", group="staff")
+    await web.office.set_as_0_10("laptop", group="finance")
 
     assert "laptop" in (await admin.open("/group?name=finance")).one(id="overridden").text
     lea = await person_page(admin, "Lea")
@@ -302,9 +270,8 @@ async def test_an_own_group_that_the_persons_overrides_is_shown(web, admin):
     assert "by the device's own group" in (await admin.press(lea, "Save", group="")).text
 
 
-@pytest.mark.parametrize("field", ["group", "device_group"])
-async def test_an_invitation_into_finance_has_one_event_by_whoever_made_it(web, admin, field):
-    question = await invite(admin, "new=Zoe", name="till", **{field: "finance"})
+async def test_an_invitation_into_finance_has_one_event_by_whoever_made_it(web, admin):
+    question = await invite(admin, "new=Zoe", name="till", group="finance")
     assert f"{OPENS} the new device till" in question.text
     told = len(await web.office.history())
 

@@ -23,7 +23,6 @@ async def test_a_contractors_two_devices_share_one_person_a_group_and_a_last_day
     await use(web, await invite(admin, "search=Gina+Roe", **typed))
 
     chooser = await admin.open("/invitations/new?search=gina+ROE")
-    assert "new person" not in chooser.text
     form = await admin.follow(chooser, "Invite Gina Roe")
     await use(web, await admin.press(form, "Create link", name="phone"))
     laptop, phone = await office.peer("laptop"), await office.peer("phone")
@@ -40,8 +39,6 @@ async def test_a_refused_invitation_changes_nobody(web):
     for search, typed, text in (
         ("new=Tom", {"name": "laptop"}, "A device has this name"),
         ("person=Gina", {"name": "laptop", "group": "office"}, "A device has this name"),
-        ("person=Gina", {"name": "pad", "group": "a", "device_group": "b"}, "person's group"),
-        ("new=Tom", {"name": "pad", "device_group": "a b"}, "Use up to 40"),
         ("new=Gina", {"name": "pad", "group": "office"}, "is known already as Gina"),
         ("new=GINA", {"name": "pad"}, "is known already as Gina"),
     ):
@@ -71,8 +68,8 @@ async def test_a_list_makes_no_unrestricted_twin_of_a_contractor(web):
 async def test_the_group_of_an_earlier_device_is_proposed_for_the_person(web):
     admin, office = await web.admin(), web.office
     await restrict(office)
-    await (await office.invite("gina", group="contractors")).use()
-    assert "needs a group" in (await invite(admin, "person=gina", name="pad", group="")).text
+    await (await office.invite_as_0_10("gina", owner="", group="contractors")).use()
+    assert "person's group" in (await invite(admin, "person=gina", name="pad", group="")).text
     await use(web, await invite(admin, "person=gina", name="pad"))
     assert (await office.peer("pad"))["group"] == "contractors"
 
@@ -99,7 +96,7 @@ async def test_ending_access_is_no_success_while_a_labelled_device_works(web):
     removed = await admin.press(question, "Remove devices")
 
     for page in (suspended, removed):
-        assert page.one(role="status").text.startswith("Access has not ended")
+        assert page.one(role="status").attrs["class"] == "notice bad"
         assert "phone" in page.one(id="left-open").text
         assert "has ended this person's access" not in page.text
     await admin.press(await admin.follow(removed, "phone"), "Disable")
@@ -120,8 +117,9 @@ async def test_an_administrator_invites_a_device_of_their_own_but_lifts_no_limit
 async def test_emptied_fields_of_a_device_are_as_if_never_set(web):
     admin, office = await web.admin(), web.office
     name = (await (await office.sign_in("bob", "contractor")).add_device("laptop"))["name"]
+    await office.set_as_0_10(name, group="quarantine")
     page = await admin.open(f"/device?name={name}")
-    page = await admin.press(page, "Save", group="quarantine", expires=in_days(300))
+    page = await admin.press(page, "Save", expires=in_days(300))
     page = await admin.press(page, "Save", group="", expires="")
     assert "Groupcontractors" in page.text
     assert "Extended whenever its owner signs in" in page.text
@@ -144,23 +142,21 @@ async def test_a_guests_emptied_expiry_does_not_exempt_the_device_later(web):
     await admin.press(await admin.open("/device?name=kiosk"), "Save", expires="")
     assert (await office.peer("kiosk"))["expires_at"] is None
     await office.sign_in("bob")
-    await office.ask("person_assign", service="wg0", name="kiosk", who="Bob", keep_key=True)
+    await office.ask("person_assign", service="wg0", name="kiosk", who="Bob", end_key=True)
     await office.sign_in("bob")
     assert (await office.peer("kiosk"))["expires_at"]
 
 
-async def test_a_split_person_is_noticed_and_repaired(web):
+async def test_a_list_is_checked_and_previewed(web):
     admin = await web.admin()
     await split_person(web.office)
-    person = await person_page(admin, "laptop")
-    assert "phone" in person.one(id="same-owner").text
-    form = await admin.follow(person, "assign them")
+    form = await admin.open("/people/assign")
     assert "list" in (await admin.press(form, "Preview", list="laptop")).wrong
     wrong = await admin.press(form, "Preview", list="typo\tTom\nphone\t<script>x</script>")
     assert "typo: wg0 has no such peer" in wrong.text
     assert (len(wrong.all("script")), wrong.named("button", "Assign devices")) == (1, [])
     await web.office.ask("person_set", who="phone", expires="72h")
-    preview = await admin.press(form, "Preview", list=form.one("textarea").text)
+    preview = await admin.press(form, "Preview", list="laptop,Gina Roe\nphone,Gina Roe")
     assert preview.text.count("No longer ends") == 1
     assert preview.rows == ["laptop", "phone"]
     await admin.press(preview, "Assign devices")

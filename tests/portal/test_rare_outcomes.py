@@ -33,7 +33,7 @@ def test_a_suspension_that_leaves_a_device_says_whether_the_rest_is_in_effect(
     visit.done = partial(Visit.done, visit)
     people._shut_out(visit, Mock(left_open=["laptop"], in_effect=in_effect), "Done.")
     _, notice, mood = visit.site.redirect.call_args.args
-    assert (notice.startswith("Access has not ended."), mood) == (True, "bad")
+    assert mood == "bad"
     assert (words.NOT_IN_EFFECT in notice) != in_effect
 
 

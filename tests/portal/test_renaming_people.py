@@ -30,7 +30,7 @@ async def assert_refused_as(web, admin, name):
     ]
     assert row["problem"] or row["after"]["state"] != "active"
     with refused("known_person"):
-        await office.ask("person_rename", who="Ben", name=name, is_namesake=True)
+        await office.ask("person_rename", who="Ben", name=name, keep_key=True)
     assert await names(web, state="active") == before
 
 
@@ -38,7 +38,8 @@ async def test_a_renamed_person_keeps_their_id_their_group_and_their_devices(web
     before, reached = await person(web, "Ann"), access(web.office)
     form = await admin.follow(await page_of(web, admin, "Ann"), "Rename")
 
-    page = await admin.press(form, "Rename", name="Ann  Roe")
+    asked = await admin.press(form, "Rename", name="Ann  Roe")
+    page = await admin.press(asked, "Rename", keep_key="yes")
 
     assert "Ann Roe was renamed" in page.text
     assert await person(web, "Ann Roe") == before | {"name": "Ann Roe", "former_names": ["Ann"]}

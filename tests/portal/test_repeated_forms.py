@@ -187,10 +187,11 @@ async def add_a_person(web, admin):
 async def assign_a_list(web, admin):
     await web.office.ask("person_suspend", who="Ann")
     await web.office.ask("person_set", who="Ivy", group="finance")
-    await web.office.tunnel("set", name="tablet", owner="Zoe")
     page = await ask(admin, "/people/assign", "Preview", list="pc,Ivy\ntablet,Zoe")
     says = "2 devices is assigned. This has opened payroll. Send a new file for 1 device"
-    return Form(page, "Assign devices", says, ["pc of", "Zoe", "tablet of", "payroll"])
+    return Form(
+        page, "Assign devices", says, ["pc of", "Zoe", "tablet of", "payroll"], {"in_use": "keep"}
+    )
 
 
 @scene("/person")
@@ -222,8 +223,8 @@ async def remove_a_persons_devices(web, admin):
 
 @scene("/person/rename")
 async def rename_a_person(web, admin):
-    page = await page_of(web, admin, "Ann", "/rename")
-    return Form(page, "Rename", "Ann Roe was renamed", ["renamed to Ann Roe"], {"name": "Ann Roe"})
+    page = await admin.press(await page_of(web, admin, "Ann", "/rename"), "Rename", name="Ann Roe")
+    return Form(page, "Rename", "Ann Roe was renamed", ["renamed to Ann Roe"], {"keep_key": "yes"})
 
 
 @scene("/person/delete")

@@ -72,7 +72,7 @@ async def test_a_persons_history_has_nothing_of_a_namesake(web, admin):
 async def test_a_persons_history_has_their_own_changes_and_a_device_that_has_left_them(web, admin):
     bob = await web.office.sign_in("bob", "it", "staff")
     await bob("disable", name="tablet")
-    await web.office.ask("person_assign", service="wg0", name="pc", who="Ben", keep_key=True)
+    await web.office.ask("person_assign", service="wg0", name="pc", who="Ben", end_key=True)
 
     of_bob = await admin.follow(await page_of(web, admin, "Bob"), LINK)
     of_ann = await admin.follow(await page_of(web, admin, "Ann"), LINK)

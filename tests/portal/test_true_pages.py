@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.hub.actions.office import new_key
 from tests.portal.payroll_office import *  # noqa: F403
 from tests.portal.payroll_office import page_of, person
 
@@ -9,7 +10,7 @@ pytestmark = pytest.mark.slow
 
 
 async def give(web, device, who):
-    await web.office.ask("person_assign", service="wg0", name=device, who=who, keep_key=True)
+    await web.office.ask("person_assign", service="wg0", name=device, who=who, end_key=True)
 
 
 async def key_of(web, device):
@@ -47,60 +48,42 @@ async def test_a_laptop_that_is_handed_on_no_longer_names_the_leaver(web, admin,
     assert "Ann" not in (await admin.open("/people/assign")).text
 
 
-async def test_a_list_drops_the_leavers_label_too_but_not_that_of_an_imported_device(web, admin):
-    await web.office.tunnel("set", name="tablet", owner="Reception")
-    rows = [
-        {"device": "pc", "person": "Ivy", "end_key": True},
-        {"device": "tablet", "person": "Ivy", "keep_key": True},
-    ]
-    await web.office.ask("person_assign_many", service="wg0", assignments=rows)
-    assert (await web.office.peer("pc"))["owner"] == "Ivy"
-    assert (await web.office.peer("tablet"))["owner"] == "Reception"
-
-
-async def test_a_second_administrator_is_told_that_the_ticked_boxes_were_not_applied(web, admin):
-    question = await admin.press(await admin.open("/device/assign?name=pc"), "Give it to Ivy")
+@pytest.mark.parametrize("is_list", [False, True])
+async def test_a_second_administrator_ends_no_key_that_the_first_has_sent(web, admin, is_list):
+    if is_list:
+        button = "Assign devices"
+        question = await admin.press(await admin.open("/people/assign"), "Preview", list="pc,Ivy")
+    else:
+        button = "Give it to Ivy"
+        question = await admin.press(await admin.open("/device/assign?name=pc"), button)
     await give(web, "pc", "Ivy")
-    key = await key_of(web, "pc")
+    await web.office.tunnel("rotate", name="pc", public_key=(key := new_key()))
 
-    again = await admin.press(question, "Give it to Ivy", end_key="yes")
+    again = await admin.press(question, button)
 
-    assert "Somebody else has given the device to Ivy meanwhile" in again.text
+    assert again.all("p", role="alert")
+    await admin.press(again, button)
     assert await key_of(web, "pc") == key
-    assert "Needs a new file" in (await admin.press(again, "Give it to Ivy")).text
-
-
-async def test_so_is_one_who_has_ticked_boxes_in_a_list(web, admin):
-    preview = await admin.press(await admin.open("/people/assign"), "Preview", list="pc,Ivy")
-    await give(web, "pc", "Ivy")
-
-    again = await admin.press(preview, "Assign devices", end_key_0="yes")
-
-    assert "its ticked boxes do not apply" in again.text
-    people = await admin.follow(again, "give it to that person again")
-    question = await admin.press(people, "Give it to Ivy again")
-    assert "Needs a new file" in (await admin.press(question, "Give it to Ivy", end_key="yes")).text
 
 
 async def test_a_lost_group_is_explained_wherever_it_shows(web, admin):
-    preview = await admin.press(await admin.open("/people/assign"), "Preview", list="pc,Ivy")
-    await give(web, "pc", "Ivy")
+    preview = await admin.press(await admin.open("/device/assign?name=pc"), "Give it to nobody")
+    await give(web, "pc", "")
     pages = [await admin.open(each) for each in ("/", "/device?name=pc", "/group?name=(lost)")]
 
     assert not [each.url for each in (preview, *pages) if "(lost)" in each.text]
     assert not [each.url for each in pages if "when it changes hands" not in each.text]
 
 
-async def test_the_form_says_why_a_label_is_refused(web, admin):
-    page = await admin.press(await admin.open("/device?name=tablet"), "Save", owner="Ann", group="")
-    assert "an owner is only a label" in page.text.lower()
-    assert (await web.office.peer("tablet"))["owner"] is None
-
-
-async def test_add_device_refuses_the_label_that_the_command_refuses(web, admin):
-    page = await admin.press(await admin.open("/add"), "Add device", name="pad", owner="Ann")
-    assert "only a label" in page.wrong["owner"]
-    assert "pad" not in await web.names()
+async def test_no_form_has_an_owner_and_only_a_machines_has_a_group(web, admin):
+    for url, has_group in (
+        ("/add", True),
+        ("/device?name=tablet", True),
+        ("/device?name=pc", False),
+    ):
+        page = await admin.open(url)
+        assert not page.all("input", name="owner")
+        assert bool(page.all("input", name="group")) == has_group
 
 
 async def test_a_guest_gets_another_name_once_the_form_says_that_it_is_the_same_user(web, admin):
@@ -109,12 +92,11 @@ async def test_a_guest_gets_another_name_once_the_form_says_that_it_is_the_same_
     assert "Zoe was renamed" in (await admin.press(asked, "Rename", keep_key="yes")).text
 
 
-async def test_neither_a_group_nor_a_deletion_hides_a_labelled_device(web, admin):
-    await web.office.tunnel("set", name="tablet", owner="Ivy")
-
-    saved = await admin.press(await page_of(web, admin, "Ivy"), "Save", group="guests")
-    refusal = await admin.press(await page_of(web, admin, "Ivy", "/delete"), "Delete")
-
-    assert "does not bind the devices below" in saved.one(role="status").text
-    assert "tablet" in saved.one(id="left-open").text
-    assert "would go on working: tablet" in refusal.text
+async def test_the_portal_asks_once_about_a_namesake_who_gets_nothing_of_the_other(web, admin):
+    await web.office.ask("person_remove", who="Ben")
+    await web.office.ask("person_delete", who="Ben")
+    for name in ("Ann", "Ben"):
+        asked = await admin.press(await admin.open("/people/add"), "Add person", name=name)
+        assert f"{name} was added" in (await admin.press(asked, "Add person", namesake="yes")).text
+        added = await person(web, f"{name} (2)")
+        assert (added["name"], added["state"], added["group"]) == (name, "active", None)

@@ -44,7 +44,7 @@ CHANGES = (
     "tunnel add desktop --group staff",
     "person assign Dave desktop --keep-key",
     "person suspend Dave",
-    "tunnel add spare --group staff",
+    "tunnel add spare --group contractors",
     "person assign Carol spare --keep-key",
     "person unassign spare --drop-group --end-key",
     "person add Erin",

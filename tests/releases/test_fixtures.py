@@ -6,11 +6,13 @@ from hashlib import sha256
 import msgspec
 import pytest
 
+from nefia.migrations import lost_defaults
 from nefia.state import codec
 from nefia.state.commands import Change
 from nefia.state.machine import Machine
-from nefia.state.records import Session, Task
+from nefia.state.records import ClaimMapping, Session, Task
 from nefia.state.restore import steps
+from nefia.state.tunnels import rule
 from nefia.storage.file_store import open_store
 from nefia.storage.snapshot.backup import newest_in
 from tests.releases import FIXTURES, RELEASES, data
@@ -99,13 +101,35 @@ def test_the_saved_snapshot_restores_every_session_task_and_token(release):
     ]
 
 
-@each_release
-def test_a_snapshot_fills_a_new_cluster_with_its_whole_vpn(release):
+def stored_states(release):
     sources = [data.machine_of(FIXTURES / release / "saved.snapshot")]
     for story in msgspec.msgpack.decode(stories(release)):
         held = next(records for _, records in reversed(story) if records)
         records = [codec.RECORDS.decode(each) for each in held]
         sources.append(Machine.from_records((each.stored.kind, each) for each in records))
+    return sources
+
+
+@each_release
+def test_the_upgrade_leaves_each_device_its_state_its_group_and_its_expiry(release):
+    def terms(machine):
+        tunnels = machine.tunnels
+        people = tunnels.people.records
+        return {
+            place: rule.terms(peer, tunnels.profiles.of(*place), people, machine.time_ms)
+            for place, peer in tunnels.table.records.items()
+        }
+
+    for machine in stored_states(release):
+        before = terms(machine)
+        lost_defaults.end(machine.tunnels)
+        assert terms(machine) == before
+        assert not machine.tunnels.of(ClaimMapping).records
+
+
+@each_release
+def test_a_snapshot_fills_a_new_cluster_with_its_whole_vpn(release):
+    sources = stored_states(release)
 
     def vpn(machine):
         return [it for _, it in machine.tunnels.records() if it.stored.restore.takes_saved]

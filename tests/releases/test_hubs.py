@@ -44,12 +44,22 @@ def without_new_fields(today, then):
     return today
 
 
+def name_owners(hub, peers):
+    """The owner of a person's device without a label is now that person's name."""
+    for peer in peers:
+        if peer.get("person") and not peer["owner"]:
+            peer["owner"] = hub.json("person", "show", peer["person"])["person"]["name"]
+
+
 def check(hub, said, listings):
     for command in listings:
         then = without_instants(said["listings"][command])
         if command == "tunnel dns show":
             del then["warnings"]  # They say whether the upstream answers, which is not stored.
-        assert without_new_fields(without_instants(hub.json(*command.split())), then) == then
+        today = without_instants(hub.json(*command.split()))
+        if command == "tunnel list":
+            name_owners(hub, then["peers"])
+        assert without_new_fields(today, then) == then
     assert kernel_keys(hub) == said["kernel_keys"]
     assert "10.1.5.0/24" in hub.type("nft list ruleset")
     assert (hub.path(PAGE).read_text(), hub.path(PAGE).stat().st_mode & 0o777) == ("second", 0o640)

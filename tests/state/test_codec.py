@@ -201,6 +201,7 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     ),
     c.SetAccess("wg0", wire_records.POLICY, "3d", "2e", "", "file", "7c", 1_800_000_000),
     c.RecordClaimMapping(wire_records.MAPPING),
+    c.GiveDevice("wg0", "k=", wire_records.IDENTITY, "h", True, "n=", b"s"),
     c.AddDeviceOfPerson(
         c.AddTunnelPeerV4("wg0", "pc", "k=", group="g"), wire_records.IDENTITY, "A"
     ),

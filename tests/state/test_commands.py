@@ -133,6 +133,7 @@ GOOD: list[Command] = [
     commands.VouchForPerson(GRANT.holder, "Anna", None),
     commands.ChangeWithHistory((commands.VouchForPerson(GRANT.holder, "Anna", None),) * 2, ()),
     commands.AssignDevice("wg0", "A" * 43 + "=", None),
+    commands.GiveDevice("wg0", "A" * 43 + "=", GRANT.holder),
     commands.AddDeviceOfPerson(
         commands.AddTunnelPeerV4("wg0", "pc", "A" * 43 + "="), GRANT.holder, "Anna"
     ),

@@ -20,6 +20,7 @@ VALID = (
     commands.ChangePerson(Identity.local("a"), "a", "staff", unset=("expires",), by=HASH),
     commands.VouchForPerson(Identity.local("a"), "a", "staff", ("it",)),
     commands.AssignDevice("wg0", key("a"), Identity.local("a"), HASH),
+    commands.GiveDevice("wg0", key("a"), Identity.local("a")),
     commands.AddDeviceOfPerson(
         commands.AddTunnelPeerV4("wg0", "a", key("a")), Identity.local("a"), "a"
     ),

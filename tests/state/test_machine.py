@@ -333,6 +333,7 @@ STRANGE: list[Command] = [
     commands.VouchForPerson(GRANT.holder, NO_TEXT, NO_TEXT),
     commands.ChangeWithHistory((commands.VouchForPerson(GRANT.holder, NO_TEXT, NO_TEXT),), ()),
     commands.AssignDevice(NO_TEXT, NO_TEXT, None),
+    commands.GiveDevice(NO_TEXT, NO_TEXT, GRANT.holder),
     commands.AddDeviceOfPerson(
         commands.AddTunnelPeerV4(NO_TEXT, NO_TEXT, NO_TEXT), GRANT.holder, NO_TEXT
     ),

@@ -185,22 +185,18 @@ class HelpDesk(Desk):
 
     def dismiss_a_leaver_with_an_overlooked_device(self) -> None:
         self.follow("Devices", "Add device")
-        self.submit("Add device", {"Device name": "tablet", "Owner": "gina roe"})
-        self.sees("An owner is only a label", "only-a-label")
-        day = f"{datetime.now(UTC) + timedelta(3):%Y-%m-%d}"
-        self.submit("Add device", {"Group": "sales", "Access ends": day})
+        self.submit("Add device", {"Device name": "tablet", "Group": "sales"})
         self.sees("Download the file", "handout")
         self.page.goto(URL)
         self.follow("People", "Gina Roe")
         self.follow("End all access")
         click(self.page, "End all access")
-        self.sees("Access has not ended", "left-open")
-        expect(self.page.locator("#left-open")).to_contain_text("tablet")
+        self.sees("is suspended", "suspended")
         assert not self.company.phone_reaches()
-        self.follow("assign them")
-        self.sees("tablet, Gina Roe", "assign-many")
-        click(self.page, "Preview")
+        self.follow("People", "Assign devices")
+        self.submit("Preview", {"Devices and people": "tablet, Gina Roe"})
         self.sees("Becomes disabled", "assignments")
+        self.page.get_by_label("Who has had the marked devices").select_option("keep")
         click(self.page, "Assign devices")
         self.sees("3 devices", "assigned")
         assert {each["state"] for each in self.company.peers().values()} == {"disabled"}

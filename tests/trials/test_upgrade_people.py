@@ -107,14 +107,11 @@ def check_sign_ins(company, visitors, passkey):
 def check_review(company):
     """Status names the devices that deserve a look, until the manual's commands are run."""
     found = remarks(company, "access_group_")
-    named = {code: [it for it in devices(company) if it in text] for code, text in found.items()}
-    assert named == {
-        "access_group_pinned": ["emptied"],
-        "access_group_copied": ["handed-over"],
-        "access_group_missing": ["ungrouped"],
-    }, found
+    named = {
+        code: sorted(it for it in devices(company) if it in text) for code, text in found.items()
+    }
+    assert named == {"access_group_missing": ["emptied", "ungrouped"]}, found
     company.nefia("tunnel", "set", devices(company)["emptied"]["name"], "--unset", "group")
-    company.nefia("tunnel", "set", devices(company)["handed-over"]["name"], "--group", "staff")
     company.nefia("person", "set", "gina", "--group", "staff")
     assert not remarks(company, "access_group_")
 
@@ -134,11 +131,10 @@ def test_people_of_0_3_0_keep_their_access_and_can_then_be_removed(tmp_path, tim
         upgrade(company)
         files["tablet"] = visitors["staff"].add_device("tablet")
         files["unmatched"] = hire(company, provider, "newcomer", "interns").add_device("phone")
-        assert Visitor(company).sign_in("intern").status == 200
         check(company, files, kept_out={"unmatched"})
-        assert "devices of intern" in company.hub().cli("cluster", "status").stderr
-        [ungrouped] = [name for name, peer in company.peers().items() if not peer["group"]]
-        company.nefia("tunnel", "set", ungrouped, "--group", "staff")
+        assert remarks(company, "access_group_missing")
+        company.nefia("person", "set", "intern", "--group", "staff")
+        assert Visitor(company).sign_in("intern").status == 200
 
         files["guest"] = Visitor(company).submit(used).file
         company.nefia("person", "remove", "admin")

@@ -63,7 +63,7 @@ Default: TypeAlias = Annotated[
 DryRun: TypeAlias = Annotated[bool, Meta(description="Return the effect, but change nothing.")]
 SameHands: TypeAlias = Annotated[
     bool,
-    Meta(description="Although the name is somebody else's, the present files are to stay valid."),
+    Meta(description="It is the same human, so the files of a guest's devices are to stay valid."),
 ]
 
 

@@ -1,8 +1,8 @@
 """The actions that give many VPN peers to people at once.
 
-An imported peer may have an `owner`, which is only a text. Once it is *assigned* to a person, that
-person's group, expiry and suspension apply to it. `PersonUnassigned` suggests a person for each
-such peer, and `PersonAssignMany` applies the list that an administrator has corrected.
+An imported peer is a machine. Once it is *assigned* to a person, that person's group, expiry and
+suspension apply to it. `PersonUnassigned` lists the machines, and `PersonAssignMany` applies the
+list that an administrator has completed.
 """
 
 from typing import Annotated, TypeAlias
@@ -101,7 +101,7 @@ class PersonAssignMany(Change[Assigned]):
 
 
 class Suggestion(Struct):
-    """A peer that belongs to nobody, or to a guest who is named after it."""
+    """A machine, which belongs to nobody."""
 
     device: str
     """The peer's name."""

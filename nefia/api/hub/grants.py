@@ -46,7 +46,7 @@ class Invitation(Struct, kw_only=True):
     owner: str | None
     """Its owner."""
     group: str | None
-    """Its group."""
+    """The group that an administrator has set for its person, or in an older release for it."""
     client: Client
     """Its own settings."""
     lifetime_ms: int | None

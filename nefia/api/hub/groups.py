@@ -95,9 +95,6 @@ class GroupEffects(Struct):
     regroupings: Regroupings
     in_effect: bool = True
     """If false, the change is committed, but a hub is down or has not applied it yet."""
-    left_open: tuple[str, ...] = ()
-    """After a move, the first 200 working peers that escape the group, although their `owner`, or
-    else their name, suggests one of the people."""
 
 
 class PortalNewcomers(WithSecret[GroupEffects]):

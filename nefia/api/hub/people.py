@@ -39,8 +39,8 @@ PersonSetting: TypeAlias = Literal["group", "expires", "device_limit"]
 DropGroup: TypeAlias = Annotated[
     bool,
     Meta(
-        description="Delete the device's own group. Unless its person gives it one, the device "
-        "is then `(lost)`, and reaches nothing."
+        description="Delete the device's own group. Otherwise a machine's group must be that of "
+        "its new person, or becomes that of a guest who has none."
     ),
 ]
 EndKey: TypeAlias = Annotated[
@@ -53,13 +53,13 @@ EndKey: TypeAlias = Annotated[
 KeepKey: TypeAlias = Annotated[
     bool,
     Meta(
-        description="Keep the device's key although it leaves a person, has expired or is "
-        "disabled. Its former user's copy of its file then works too."
+        description="Keep a machine's key, and so each copy of its file. It is refused for a "
+        "device that leaves a person."
     ),
 ]
 IsNamesake: TypeAlias = Annotated[
     bool,
-    Meta(description="This is somebody else than the known people whose names are alike."),
+    Meta(description="This is somebody else than the known people with this or a like name."),
 ]
 ShortText: TypeAlias = Annotated[str, Meta(max_length=MAX_PERSON_CHARACTERS)]
 
@@ -112,7 +112,7 @@ class PersonDevice(Struct, kw_only=True):
     may_reach: tuple[Rule, ...] | None
     """What the access rules open to it while it is active. Null if its tunnel has none."""
     own_group: str | None = None
-    """The group that an administrator gave the device, whether or not it is in force."""
+    """The group that an older release has stored for the device, whether or not it is in force."""
     needs_file: bool = False
     """The device's key is revoked, as after a loss or a handover, and it has no new one yet."""
 
@@ -137,20 +137,16 @@ class PersonDetail(ReadResult, kw_only=True):
     """The request has changed something."""
     in_effect: bool = True
     """If false, the change is committed, but a hub is down or has not applied it yet."""
-    same_owner: tuple[str, ...] = ()
-    """The first 1000 peers that are not the person's, but whose `owner` is the person's name or the
-    owner of one of their devices, ignoring case. They do not end with the person."""
     existed: bool = False
     """The request was to add a person, but has found this one, and has added nobody."""
     regrouped: tuple[str, ...] = ()
     """The names of the devices to which the request has given another group."""
     warnings: tuple[str, ...] = ()
-    """The upstreams of the hub's DNS that it loses with the person's devices, as sentences."""
+    """Sentences on the own groups that devices lose, and on upstreams that the DNS loses."""
     regroupings: Regroupings = ()
     left_open: tuple[str, ...] = ()
-    """The first 1000 working peers that escape the person's suspension, last day or group,
-    although their owner label suggests this person. While there is one, the
-    person's access has not ended or changed as asked."""
+    """For a suspended person, the first 1000 working peers whose owner is only a label from an
+    older release, whatever that says. While there is one, the person may still have access."""
 
 
 class PersonPage(ReadResult):
@@ -175,7 +171,8 @@ class Who(Params):
 
 class PersonSettings(Who):
     group: str = ""
-    """The group of all of the person's devices, whatever they or the claims say."""
+    """The group of all of the person's devices, whatever the claims say. It deletes the groups
+    that they have of their own, except a router's."""
     expires: Duration | None = None
     """How long from now until all of the person's access ends."""
     device_limit: Annotated[int, Meta(ge=0, le=MAX_DEVICE_LIMIT)] | None = None
@@ -204,7 +201,8 @@ class PersonShow(Who, Read[PersonDetail]):
 
 class PersonAdd(Change[PersonDetail]):
     """Add a person who has neither signed in nor been invited. A known one stays unchanged. A name
-    that stands for somebody else, or is alike theirs, is refused with `conflict`."""
+    that stands for somebody else, or is alike theirs, is refused with `conflict`. With
+    `is_namesake`, a new guest is added in any case."""
 
     action = "person_add"
 
@@ -263,11 +261,22 @@ class PersonDelete(Who, Change[PersonDetail]):
     action = "person_delete"
 
 
+class PersonMerge(Who, Change[PersonDetail], kw_only=True):
+    """Make one person of two entries for one human. The guest `who` is forgotten, and their devices
+    go to `into` with their keys. The stricter limits apply, and different groups are a
+    `conflict`."""
+
+    action = "person_merge"
+
+    into: PersonName
+    """The person who stays, as in `person_show`."""
+    dry_run: DryRun = False
+
+
 class PersonAssign(OnPeer, kw_only=True):
-    """Give a peer to a person, so that its access ends with theirs. Unless told otherwise, the peer
-    keeps its own group, and loses its key if it leaves a person who is not active. A working peer
-    leaves its person only with `end_key` or `keep_key`. A peer of nobody needs one too, unless it
-    is unused and already bears that person's name."""
+    """Give a peer to a person, so that it has their group and its access ends with theirs. A peer
+    that leaves a person loses its key, and needs `end_key` if it works. A machine needs `end_key`
+    or `keep_key`."""
 
     action = "person_assign"
 
@@ -299,8 +308,7 @@ class PortalAddPerson(WithSecret[PersonDetail]):
 
 
 class PortalInvitePerson(NewInvitation, PortalRequest[Invited], kw_only=True):
-    """Make an invitation, and first add or change its person. The peer's `owner` is the person's
-    name. For administrators. Internal."""
+    """Make an invitation, and first add or change its person. For administrators. Internal."""
 
     action = "portal_invite_person"
 

@@ -13,7 +13,7 @@ from msgspec import Meta, Struct
 
 from nefia.api.action import Access, Done, Params, Request
 from nefia.api.history import LastFailover
-from nefia.api.hub.access import DryRun, Rule, SameHands
+from nefia.api.hub.access import DryRun, Rule
 from nefia.api.hub.access_answers import Advice, Regroupings
 from nefia.api.hub.grants import (
     InvitationPage,
@@ -29,7 +29,6 @@ from nefia.api.hub.tunnels import (
     Handover,
     NameOrKey,
     Order,
-    Owner,
     Peer,
     StateName,
     check_change,
@@ -99,10 +98,8 @@ Reason: TypeAlias = Literal[
     "too_often",
     "disabled",
     "restricted",
-    "only_a_label",
     "other_hands",
-    "bears_name",
-    "leavers_name",
+    "key_stays",
     "routed",
     "shared",
     "in_file",
@@ -155,13 +152,8 @@ REFUSALS: dict[Reason, tuple[type[errors.NefiaError], str]] = {
     "too_often": (errors.Conflict, "You have replaced too many keys. Try again tomorrow."),
     "disabled": (errors.Permission, "An administrator has disabled a device of yours."),
     "restricted": (errors.Permission, "An administrator has restricted a device of yours."),
-    "only_a_label": (errors.Conflict, "An owner is only a label. Give the device to a person."),
     "other_hands": (errors.Conflict, "A new name does not end the former user's file."),
-    "bears_name": (errors.Conflict, "A device with this person's name still works."),
-    "leavers_name": (
-        errors.Conflict,
-        "This device is named after a leaver. Remove it, or give it to its real user.",
-    ),
+    "key_stays": (errors.Conflict, "A device that leaves a person loses its key."),
     "routed": (errors.Permission, "Networks are routed to this peer. Use the command line."),
     "shared": (errors.Permission, "Another tunnel has this peer too. Use the command line."),
     "in_file": (errors.Conflict, "This peer is in the tunnel's file, which holds no settings."),
@@ -181,7 +173,7 @@ REFUSALS: dict[Reason, tuple[type[errors.NefiaError], str]] = {
     "bad_device_group": (errors.InvalidArgument, f"A group's name is short, {_NAMED}."),
     "name_invited": (errors.Conflict, "Another person's open invitation has this name."),
     "needs_expiry": (errors.Conflict, "This person's other devices expire. Say when it ends."),
-    "needs_group": (errors.Conflict, "It needs a group, like this person's other devices."),
+    "needs_group": (errors.Conflict, "This person has no group yet. Give them one first."),
     "maintenance_off": (
         errors.Permission,
         "Maintenance is not enabled here. An operator can set the portal's maintenance: true.",
@@ -638,7 +630,8 @@ class PortalGroups(WithSecret[Groups]):
 
 
 class PortalAdd(WithSecret[Handout]):
-    """Add a peer with the next free addresses. A retry gets the same answer. For administrators."""
+    """Add a machine at the next free addresses. A retry gets the same answer. For
+    administrators."""
 
     action = "portal_add"
 
@@ -647,7 +640,6 @@ class PortalAdd(WithSecret[Handout]):
     public_key: PublicKey
     expires: Duration | None = None
     """How long it is admitted. By default the tunnel's `lifetime`."""
-    owner: Owner = ""
     group: GroupName = ""
     retry_secret: RetrySecret = ""
 
@@ -664,20 +656,15 @@ class PortalSet(OnDevice[Changed]):
 
     expires: Duration | None = None
     """How long from now it is admitted."""
-    owner: Owner = ""
     group: GroupName = ""
     unset: tuple[Literal["owner", "group", "expires"], ...] = ()
     """Settings to delete. Without `expires`, the peer never expires."""
     renews: bool = False
     """As in `tunnel_set`."""
-    is_own_group: bool = False
-    """Store `group` even if the device has that group from its person or the claims. Otherwise it
-    is taken for a form's field that nobody has edited."""
     dry_run: DryRun = False
-    keep_key: SameHands = False
 
     def check(self) -> Self:
-        check_change(None, self.unset, owner=self.owner, group=self.group, expires=self.expires)
+        check_change(None, self.unset, group=self.group, expires=self.expires)
         return self
 
 

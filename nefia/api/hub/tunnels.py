@@ -14,7 +14,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType, field
 from msgspec.structs import asdict
 
 from nefia.api.action import Change, Params, Read, ReadResult
-from nefia.api.hub.access import DryRun, Rule, SameHands
+from nefia.api.hub.access import DryRun, Rule
 from nefia.api.hub.access_answers import Regroupings
 from nefia.api.services import Traffic
 from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Duration, Name, NextCursor, PageLimit
@@ -195,35 +195,23 @@ class Handover(Struct, frozen=True, kw_only=True):
     """What a device takes along when it goes to another person, or to nobody."""
 
     former_person: str | None
-    """The name of the person whom the device leaves, or the owner label of a device of nobody.
-    Null if it has neither, or stays in the same hands."""
+    """The name of the person whom the device leaves. Null if it leaves nobody."""
     is_former_active: bool
     """That person still has access."""
     keeps_key: bool
     """The device's file goes on working, and so does each copy of it. Otherwise the device needs a
     new file."""
     own_group: str | None
-    """The group that an administrator gave the device, if the device keeps one. It applies
-    whenever the device's person has none."""
+    """The group that the device keeps of its own. It keeps none if it changes hands."""
     is_device_inactive: bool = False
-    """The device has itself expired, or is disabled."""
+    """The device changes hands, and does not work now."""
     may_be_in_use: bool = False
-    """The device changes hands, and somebody has connected with its key. Or it is nobody's, and its
-    owner label is not just the name of its new person."""
+    """The device changes hands, and somebody may have its file."""
 
     @property
-    def has_former_user(self) -> bool:
-        """Somebody else may have a copy of the device's file."""
-        return self.former_person is not None or self.is_device_inactive or self.may_be_in_use
-
-    @property
-    def has_unknown_user(self) -> bool:
-        """The device works and may be in use, perhaps by its new person, as after an import."""
-        return self.may_be_in_use and self.former_person is None and not self.is_device_inactive
-
-    @property
-    def leaves_inactive_person(self) -> bool:
-        return self.former_person is not None and not self.is_former_active
+    def needs_choice(self) -> bool:
+        """A machine gets a person, who may or may not be the only one with its file."""
+        return self.may_be_in_use and self.former_person is None
 
 
 class PeerResult(Struct):
@@ -359,9 +347,29 @@ class TunnelSet(OnPeer):
     that an administrator has set. The device then gets the portal's `lifetime`, which each sign-in
     renews."""
     dry_run: DryRun = False
-    keep_key: SameHands = False
+    keep_key: bool = False
+    """With `owner`, which gives the peer to the guest with exactly that subject and adds a new one:
+    as in `person_assign`."""
+    end_key: bool = False
+    """With `owner`: as in `person_assign`."""
+    is_namesake: bool = False
+    """The new guest `owner` is somebody else than the known people whose names are alike."""
+
+    @property
+    def has_settings(self) -> bool:
+        own = (
+            self.allowed_ips,
+            self.expires,
+            self.client,
+            self.unset,
+            self.file_updated,
+            self.renews,
+        )
+        return any(own) or bool(self.owner or self.group)
 
     def check(self) -> Self:
+        if self.end_key and not self.owner:
+            raise InvalidArgument('"end_key" needs "owner"', hint="use nefia tunnel rotate")
         if self.renews and (self.expires or "expires" in self.unset):
             raise InvalidArgument('"renews" and "expires" exclude each other')
         self.allowed_ips = tuple(map(_network, self.allowed_ips))

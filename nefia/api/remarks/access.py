@@ -3,7 +3,7 @@
 from typing import ClassVar
 
 from nefia.api.fields import Public
-from nefia.api.remarks.remark import Fault, Impact, StatusWarning
+from nefia.api.remarks.remark import Impact, StatusWarning
 from nefia.api.remarks.tunnels import TunnelListWarning
 
 
@@ -23,27 +23,6 @@ class AccessNotApplied(StatusWarning, tag="access_not_applied"):
     error: str
 
 
-class PeopleUngrouped(Fault, tag="access_people_ungrouped"):
-    """The portal maps claims to groups, but some people's own devices have none from before, and
-    reach what the tunnel's default opens."""
-
-    headline = "{service}: devices without a group get the default access"
-    says = "{service}: devices of {people} have no group, and get the default access"
-    advice = (
-        "give them one with nefia tunnel set, or set openid.fallback_group for the next sign-in"
-    )
-    remedy = (
-        "Give the devices a group with `nefia tunnel set`, or set `openid.fallback_group` for the "
-        "next sign-in."
-    )
-    scope = "cluster"
-    service: Public[str]
-    people: str
-    """The first of them, each with the id that ends the names of the person's devices."""
-    count: int
-    """The number of all of them."""
-
-
 class _DeviceList(TunnelListWarning):
     """Devices that share one problem."""
 
@@ -54,20 +33,14 @@ class _DeviceList(TunnelListWarning):
         return f"{self.service}: {self.problem.format(', '.join(self.first) + more)}"
 
 
-class _OnDefault(_DeviceList):
-    """Devices that get a default which was not meant for them. That cannot be ignored."""
-
-    level = "fault"  # type: ignore[assignment]
-
-
 class GroupLost(_DeviceList, tag="access_group_lost"):
-    """Some devices had their group from a former person or from the claims, or lack one although
-    their person's other devices have one. They reach nothing until they get a group."""
+    """Some devices have left a person, or have lost the group that they had of their own. They
+    reach nothing until they get a group."""
 
     headline = "{service}: devices have lost their group, and reach nothing"
     remedy = (
-        "Give each device a group with `nefia tunnel set` or `nefia person set`, or disable the "
-        "device."
+        "Give a machine a group with `nefia tunnel set`, and a device's person with `nefia person "
+        "set`, or disable the device."
     )
     advice = "give each a group with nefia tunnel set or nefia person set, or disable it"
     scope = "cluster"
@@ -75,49 +48,20 @@ class GroupLost(_DeviceList, tag="access_group_lost"):
     problem = "these devices have lost their group, and reach nothing: {}"
 
 
-class GroupPinned(_OnDefault, tag="access_group_pinned"):
-    """Version 0.4.0 or older has deleted the group of some devices of staff. They ignore the
-    claims, and get the tunnel's default."""
+class GroupMissing(_DeviceList, tag="access_group_missing"):
+    """Some people's devices get the tunnel's default by an oversight. Another device of their
+    person has a group that reaches less, or their person is at the provider, whose claims are meant
+    to give the group. They are from an older release, or the settings have changed since."""
 
-    headline = "{service}: devices ignore their person's claims"
-    remedy = "Run `nefia tunnel set NAME --unset group` for each device, or give it a group."
-    advice = "run nefia tunnel set NAME --unset group, or give each a group"
-    scope = "cluster"
-    problem = (
-        "an older version has pinned these devices to no group, so they ignore their person's "
-        "claims: {}"
-    )
-
-
-class GroupCopied(_DeviceList, tag="access_group_copied"):
-    """Some devices store a group that version 0.4.0 has copied from a former person or from the
-    claims. No administrator gave it to them."""
-
-    headline = "{service}: confirm the groups that an older version has copied"
-    remedy = "Confirm or change each device's group with `nefia tunnel set NAME --group GROUP`."
-    advice = "confirm or change each device's group with nefia tunnel set NAME --group GROUP"
-    scope = "cluster"
-    problem = (
-        "these devices keep a group that an older version has copied from a former person or from "
-        "the claims: {}"
-    )
-
-
-class GroupMissing(_OnDefault, tag="access_group_missing"):
-    """Some devices get the tunnel's default, although another device of their person has a group
-    that reaches less. They are from before 0.10.0, or the rules have changed since."""
-
+    level = "fault"  # type: ignore[assignment]
     headline = "{service}: devices lack their person's group"
     remedy = (
-        "Give each device a group with `nefia tunnel set`, or give its person one with `nefia "
-        "person set`."
+        "Give each device's person a group with `nefia person set WHO --group NAME`. Staff also "
+        "get one at their next sign-in."
     )
-    advice = "give each a group with nefia tunnel set, or the person with nefia person set"
+    advice = "give each one's person a group with nefia person set"
     scope = "cluster"
-    problem = (
-        "these devices get the default access, although another device of their person has a "
-        "group: {}"
-    )
+    problem = "these devices get the default access, although their person should have a group: {}"
 
 
 class GroupsWithoutRules(TunnelListWarning, tag="access_groups_without_rules"):

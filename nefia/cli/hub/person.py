@@ -13,20 +13,17 @@ from nefia.base.text import listed
 from nefia.cli.completion import peer_names
 from nefia.cli.confirmation import confirm
 from nefia.cli.framework import Group, NefiaCommand, Setup, pass_setup
-from nefia.cli.hub.person_assign_many import (
-    assign_many,
-    drop_group_option,
-    end_key_option,
-    keep_key_option,
-)
+from nefia.cli.hub.person_assign_many import assign_many
 from nefia.cli.hub.person_move import move
 from nefia.cli.hub.regrouping import (
     AS_IF_DONE,
     DRY_RUN,
+    drop_group_option,
     dry_run_option,
+    end_key_option,
+    keep_key_option,
     note_handover,
     note_regroupings,
-    same_hands_option,
 )
 from nefia.cli.hub.tunnel.checks import check_name_servers
 from nefia.cli.hub.tunnel.options import NEVER, period_option, service_option
@@ -39,7 +36,9 @@ lazy from nefia.config.tunnel import assignment_list
 _who = click.argument("who")
 _device = click.argument("device", shell_complete=peer_names)
 _namesake = click.option(
-    "--namesake", is_flag=True, help="This is somebody else than the people with a similar name."
+    "--namesake",
+    is_flag=True,
+    help="This is somebody else than the people with this or a like name.",
 )
 _SETTINGS = click.Choice([name.replace("_", "-") for name in get_args(api.PersonSetting)])
 
@@ -96,7 +95,7 @@ def add(setup: Setup, name: str, subject: str, namesake: bool) -> None:
         note(
             f"warning: {known.name} ({known.id}) exists already, so nobody was added. "
             f"Their devices: {devices}. "
-            f"If you mean somebody else, give another {'subject' if subject else 'name'}."
+            f"If you mean somebody else, {'give another subject' if subject else 'add --namesake'}."
         )
 
 
@@ -139,8 +138,6 @@ def set_person(
     if answer.result.regrouped:
         note(f"This has changed the group of these devices: {', '.join(answer.result.regrouped)}.")
     require_in_effect(setup, in_effect=answer.result.in_effect)
-    if "expires" in asked or "group" in asked:
-        _require_none_left_open(answer.result)
     if given["group"] is not None or "group" in unset:
         check_name_servers(setup, service="")
 
@@ -175,8 +172,8 @@ def resume(setup: Setup, who: str) -> None:
 def remove(setup: Setup, who: str) -> None:
     """Suspend a person, and revoke the keys of all their devices permanently.
 
-    The peers that they have admitted for others are listed and stay. So do those that only have
-    them as their owner label, and the command exits with 1 while one of these works.
+    The peers that they have admitted for others are listed and stay. The command exits with 1 while
+    any device works whose owner is only a label from an older release.
     """
     answer = setup.answer(api.PersonRemove(who))
     _report(answer)
@@ -190,11 +187,11 @@ def _require_none_left_open(detail: api.PersonDetail) -> None:
     """A label gives a device to nobody, so nefia cannot limit it. But that is no success."""
     if detail.left_open:
         raise Conflict(
-            f"these devices may be {detail.person.name}'s, but are not bound by this, since they "
-            f"do not belong to that person: {listed(detail.left_open)}",
+            f"{detail.person.name} is suspended, but may have one of these devices, whose owner is "
+            f"only a label: {listed(detail.left_open)}",
             changed=True,
-            hint="end each with nefia tunnel remove DEVICE, or give it to its real user with "
-            "nefia person assign",
+            hint="give each to its user with nefia person assign or nefia person merge; for a "
+            "machine, run nefia tunnel set DEVICE --unset owner",
         )
 
 
@@ -202,7 +199,7 @@ def _require_none_left_open(detail: api.PersonDetail) -> None:
 @_who
 @click.argument("name")
 @_namesake
-@same_hands_option
+@click.option("--keep-key", is_flag=True, help="It is the same human, whose files stay valid.")
 @changing
 @pass_setup
 def rename(setup: Setup, who: str, name: str, namesake: bool, keep_key: bool) -> None:
@@ -243,13 +240,37 @@ def delete(setup: Setup, who: str, yes: bool) -> None:
 def assign(setup: Setup, /, who: str, device: str, **options: Any) -> None:
     """Give an existing peer to a person, so that its access ends with theirs.
 
-    The peer keeps its own group and its expiry. If it leaves a person who is not active, its key
-    is revoked, and it needs a new file. Otherwise give --end-key or --keep-key, unless it is
-    unused and already bears that person's name. For a leaver's device, add --drop-group.
+    It gets that person's group, and keeps its expiry. A device that leaves a person loses its key,
+    and needs --end-key if it works. A machine needs --keep-key or --end-key. Its group must be the
+    person's, or becomes that of a guest who has none, unless you give --drop-group.
     """
     if not who:  # An unset variable in a script must not free a leaver's device.
         raise click.UsageError("WHO is empty. To free a peer, use nefia person unassign.")
     _hand_over(setup, api.PersonAssign(device, who=who, **options))
+
+
+@person.command(cls=NefiaCommand)
+@click.argument("guest")
+@click.argument("into")
+@dry_run_option
+@yes_option
+@changing
+@pass_setup
+def merge(setup: Setup, guest: str, into: str, dry_run: bool, yes: bool) -> None:
+    """Make one person of two entries for one human.
+
+    The devices of GUEST go to INTO, and keep their keys. The stricter of each limit applies, also a
+    suspension. Both must have the same group. GUEST is forgotten, and that cannot be undone.
+    """
+    if dry_run:
+        note(AS_IF_DONE)
+    else:
+        confirm(f"Are {guest} and {into} one human, who is to have all their keys?", yes=yes)
+    answer = setup.answer(api.PersonMerge(guest, into=into, dry_run=dry_run))
+    _report(answer)
+    if dry_run:
+        note(DRY_RUN)
+    require_in_effect(setup, in_effect=answer.result.in_effect)
 
 
 def _hand_over(setup: Setup, request: api.PersonAssign) -> None:
@@ -262,8 +283,7 @@ def _hand_over(setup: Setup, request: api.PersonAssign) -> None:
     if request.dry_run:
         note(AS_IF_DONE)
     note_obstacles(result)
-    if result.handover:
-        note_handover(result.peer.name, request.who, result.handover)
+    note_handover(result.peer.name, result.handover)
     if request.dry_run:
         note(DRY_RUN)
     require_in_effect(setup, in_effect=result.in_effect)
@@ -274,10 +294,7 @@ def _hand_over(setup: Setup, request: api.PersonAssign) -> None:
 @reading_state
 @pass_setup
 def unassigned(setup: Setup, service: str) -> None:
-    """Print the peers that need a person, each with its owner, as a list for assign-many.
-
-    These belong to nobody, or to a guest who is named after the device.
-    """
+    """Print the machines, each with its owner label, as a list for assign-many."""
     answer = setup.answer(assignments.PersonUnassigned(service))
     if not show_data(answer):
         write_data(assignment_list.write(answer.result.suggestions), end="")
@@ -295,10 +312,9 @@ def unassigned(setup: Setup, service: str) -> None:
 @changing
 @pass_setup
 def unassign(setup: Setup, /, device: str, **options: Any) -> None:
-    """Let a peer belong to nobody. It keeps its own group and its expiry.
+    """Make a person's device a machine, which belongs to nobody.
 
-    If it leaves a person who is not active, its key is revoked, and it needs a new file. If it
-    leaves an active person, give --end-key or --keep-key. For a leaver's device, add --drop-group.
+    It loses its key, and needs --end-key if it works. It reaches nothing until it gets a group.
     """
     _hand_over(setup, api.PersonAssign(device, who="", **options))
 
@@ -329,9 +345,6 @@ def _report(answer: Answer[api.PersonDetail]) -> None:
             if more:
                 names += f" and {more} more"
             line(f"They have admitted these peers, which do not end with them: {names}.")
-        if detail.same_owner:
-            names = ", ".join(detail.same_owner)
-            line(f"These peers have the same owner, but do not end with them: {names}.")
     for warning in detail.warnings:
         note(f"warning: {warning}")
 

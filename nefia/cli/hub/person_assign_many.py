@@ -11,12 +11,18 @@ import click
 from msgspec.structs import replace
 
 from nefia.api.hub import assignments as api
-from nefia.api.hub.tunnels import Handover
 from nefia.base.errors import Conflict, NefiaError
 from nefia.base.spreadsheets import read_list
 from nefia.base.text import listed
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
-from nefia.cli.hub.regrouping import AS_IF_DONE, note_handover, note_regroupings
+from nefia.cli.hub.regrouping import (
+    AS_IF_DONE,
+    drop_group_option,
+    end_key_option,
+    keep_key_option,
+    note_handover,
+    note_regroupings,
+)
 from nefia.cli.hub.tunnel.options import service_option
 from nefia.cli.hub.tunnel.requests import require_in_effect, send
 from nefia.cli.options import timeout_option
@@ -26,20 +32,6 @@ lazy from nefia.config.tunnel import assignment_list
 MAX_ROWS = 10_000
 
 Part: TypeAlias = tuple[api.Assignment, ...]
-
-drop_group_option = click.option(
-    "--drop-group",
-    is_flag=True,
-    help="Delete the device's own group, so that only its person's counts.",
-)
-end_key_option = click.option(
-    "--end-key", is_flag=True, help="Revoke the device's key. It then needs a new file."
-)
-keep_key_option = click.option(
-    "--keep-key",
-    is_flag=True,
-    help="Keep the device's key. Its former user's copy of its file then works too.",
-)
 
 
 @click.command("assign-many", cls=NefiaCommand)
@@ -58,22 +50,13 @@ def assign_many(
 
     Each line of FILE has a device and a person, with a comma, a semicolon or a tab between them.
     A line without a person is skipped. If any other cannot be assigned, nothing changes.
-    A device that leaves a person who is not active loses its key. Any other needs --end-key or
-    --keep-key, unless it is unused and already bears its new person's name. These and --drop-group
-    apply only to such devices, and to those that have expired or are disabled.
+    The options apply to each device that changes hands, as in nefia person assign.
 
     Each 200 lines are one change. If a longer list is interrupted, run the command again.
     """
-    rows = assignment_list.read(read_list(file), MAX_ROWS)
+    listed_rows = assignment_list.read(read_list(file), MAX_ROWS)
+    rows = tuple(replace(each, **options) for each in listed_rows)
     answer = _preview(setup, rows, service)
-    if options["keep_key"]:
-        _require_one_kind(answer.results)
-    if any(options.values()):
-        rows = tuple(
-            replace(asked, **options) if _leaves_person(it) else asked
-            for asked, it in zip(rows, answer.results, strict=True)
-        )
-        answer = _preview(setup, rows, service)
     wrong = [each for each in answer.results if each.problem]
     if not wrong and not dry_run:
         answer = _assign(setup, rows, service)
@@ -83,22 +66,6 @@ def assign_many(
     if not answer.changed:
         note("Nothing was changed.")
     require_in_effect(setup, in_effect=answer.in_effect)
-
-
-def _require_one_kind(results: Sequence[api.AssignmentResult]) -> None:
-    """Refuse a --keep-key that most rows need, but that would also revive a leaver's key."""
-    ending = [it.device for it in results if it.handover and _is_ended_unasked(it.handover)]
-    if ending and any(it.handover and it.problem for it in results):
-        raise Conflict(
-            f"--keep-key would also keep the keys of {listed(ending)}, which are shut out now",
-            changed=False,
-            hint="assign those by a list of their own",
-        )
-
-
-def _is_ended_unasked(handover: Handover) -> bool:
-    is_shut_out = handover.leaves_inactive_person or handover.is_device_inactive
-    return is_shut_out and not handover.keeps_key
 
 
 def _parts(rows: Part) -> list[Part]:
@@ -148,13 +115,11 @@ def _report(answer: api.Assigned, *, dry_run: bool, has_options: bool) -> None:
     if not show_data(answer):
         columns = "DEVICE PERSON ID FROM STATE GROUP EXPIRES-AT"
         show_records(columns, "ISSUER", map(_row_of, possible))
-    if dry_run and any(map(_leaves_person, possible)):
+    if dry_run and any(each.changes for each in possible):
         note(AS_IF_DONE)
     note_regroupings(answer.regroupings)
-    for each in filter(_leaves_person, possible):
-        assert each.handover is not None
-        if not (each.handover.has_unknown_user and each.handover.keeps_key):  # an import's many
-            note_handover(each.device, each.person_id or "", each.handover)
+    for each in possible:
+        note_handover(each.device, each.handover)
     settled = [each.device for each in possible if not each.changes]
     if settled and has_options:
         note(
@@ -164,10 +129,6 @@ def _report(answer: api.Assigned, *, dry_run: bool, has_options: bool) -> None:
     for each in answer.results:
         if each.problem:
             note(f"{each.device}: {each.problem}")
-
-
-def _leaves_person(result: api.AssignmentResult) -> bool:
-    return result.handover is not None and result.handover.has_former_user
 
 
 def _row_of(result: api.AssignmentResult) -> tuple[tuple[str | None, ...], tuple[Any]]:

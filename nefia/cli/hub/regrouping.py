@@ -1,9 +1,9 @@
 """Prints what a change of a group or a person does to the access of devices."""
 
-import shlex
 from collections.abc import Iterable
 
 import click
+from msgspec import UnsetType
 
 from nefia.api.hub.access import case_advice
 from nefia.api.hub.access_answers import Regrouping
@@ -16,8 +16,14 @@ DRY_RUN = "This was a dry run, so nothing was changed."
 dry_run_option = click.option(
     "--dry-run", is_flag=True, help="Only show who would gain and lose what."
 )
-same_hands_option = click.option(
-    "--keep-key", is_flag=True, help="Change the name, although the former user's file stays valid."
+drop_group_option = click.option(
+    "--drop-group", is_flag=True, help="Delete the device's own group, so that it has its person's."
+)
+end_key_option = click.option(
+    "--end-key", is_flag=True, help="Revoke the device's key. It then needs a new file."
+)
+keep_key_option = click.option(
+    "--keep-key", is_flag=True, help="Keep a machine's key. Each copy of its file goes on working."
 )
 
 
@@ -37,22 +43,9 @@ def note_regroupings(regroupings: Iterable[Regrouping]) -> None:
             note(f"warning: {case_advice(each.group, each.similar_group)}")
 
 
-def note_handover(device: str, who: str, handover: Handover) -> None:
-    """Say what a device keeps on its way to `who`, or to nobody, and how to end that."""
-    command = shlex.join(["nefia", "person", *(["assign", who] if who else ["unassign"]), device])
-    if handover.own_group:
-        note(
-            f"{device} keeps its own group {handover.own_group}, which applies unless its person "
-            f"has one. To delete it, run: {command} --drop-group"
-        )
-    if not handover.keeps_key:
+def note_handover(device: str, handover: Handover | UnsetType | None) -> None:
+    if handover and not handover.keeps_key:
         note(
             f"The old key of {device} is revoked, so it needs a new file: run nefia tunnel "
             f"reissue {device} for a link, or nefia tunnel rotate {device}."
-        )
-    elif handover.has_former_user:
-        former = handover.former_person or "somebody else"
-        note(
-            f"{device} keeps its key, so a copy that {former} has of its "
-            f"file works too. To revoke it, run: {command} --end-key"
         )

@@ -16,33 +16,31 @@ from nefia.api.hub.access import described
 from nefia.api.hub.access_answers import Regroupings
 from nefia.api.hub.people import PersonAssign, PortalAssign
 from nefia.api.hub.portal import Changed
-from nefia.api.hub.tunnels import Handover, PeerResult
-from nefia.base.errors import Conflict
+from nefia.api.hub.tunnels import Handover, PeerResult, TunnelSet
+from nefia.base.errors import Conflict, InvalidArgument, NotFound, TooLarge
+from nefia.config.tunnel.peer_names import composed
 from nefia.hub.actions.gate import Gate
+from nefia.hub.actions.peer_admin import PeerAdmin
 from nefia.hub.actions.regrouping import peer_in
-from nefia.hub.actions.together import Attempt, Plan
+from nefia.hub.actions.together import Attempt, Plan, unless_denied
+from nefia.hub.hubs import Hubs
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.peers.peer_settings import require_in_cluster
-from nefia.hub.people import comparison, handover
-from nefia.hub.people.assignment_plan import (
-    Planner,
-    Row,
-    rights_after,
-    suggest,
-    without_stale_owner,
-)
-from nefia.hub.people.listing import Roster, find_person
-from nefia.state.commands import AssignDevice
-from nefia.state.records import Person
-from nefia.state.tunnels.peers import Tunnels
+from nefia.hub.people import holder
+from nefia.hub.people.assignment_plan import Planner, Row, rights_after, suggest
+from nefia.hub.people.listing import Roster
+from nefia.hub.service import Tunnel
+from nefia.state.commands import GiveDevice, Step
+from nefia.state.records import Identity, Person
+from nefia.state.tunnels.together import excerpt_for, take
 
 
 class _Effects(Struct, frozen=True):
     """The part of an answer that a repeat could not work out again."""
 
-    keys: tuple[str, str]
-    """The device's key before, and the one that it has if the state has ended that."""
+    key: str
+    """The device's key afterwards."""
     changed: bool
     regroupings: Regroupings
     handover: Handover
@@ -55,7 +53,26 @@ class Assigning:
 
     @performs(PersonAssign)
     async def person_assign(self, request: PersonAssign) -> PeerResult:
-        return await self._assign_one(request, Attempt.of(self._hubs, request))
+        return await _assign_one(self._hubs, request, Attempt.of(self._hubs, request))
+
+    @performs(TunnelSet)
+    async def tunnel_set(self, request: TunnelSet) -> PeerResult:
+        """An `owner` that the device has already changes nothing, so a script can run again."""
+        hubs = self._hubs
+        settings = replace(request, owner="")
+        if not request.owner:
+            return await PeerAdmin(hubs).set(settings)
+        if not settings.has_settings:
+            return await _assign_to_owner(hubs, request)
+        _, directory = await hubs.find_as_leader(request.service)
+        peer = await hubs.in_thread(lambda: require_in_cluster(directory, request.name))
+        owner = composed(request.owner)
+        if request.end_key or not (peer.identity == Identity.local(owner) or peer.owner == owner):
+            raise InvalidArgument(
+                f"another owner hands {peer.name} on, which is a change of its own",
+                hint="give --owner and the other settings to two commands",
+            )
+        return await PeerAdmin(hubs).set(settings)
 
     @performs(PortalAssign)
     async def portal_assign(self, request: PortalAssign) -> Changed:
@@ -71,64 +88,9 @@ class Assigning:
                 keep_key=request.keep_key,
                 dry_run=request.dry_run,
             )
-            return visit.changed(await self._assign_one(asked, visit.attempt, visit.grant.hash))
-
-    async def _assign_one(self, asked: PersonAssign, attempt: Attempt, by: str = "") -> PeerResult:
-        """Give a device to a person, or to nobody if `asked.who` is empty."""
-        hubs = self._hubs
-        tunnel, directory = await hubs.find_as_leader(asked.service)
-        if asked.dry_run:
-            plan, effects = await self._plan_one(asked, directory, by)
-            after = _assigned_peer(plan.after, directory, effects)
-            in_effect = True
-        else:
-            first = attempt.first_answer(_Effects)
-            effects = first or await attempt.commit(*await self._plan_one(asked, directory, by))
-            after = _assigned_peer(hubs.node.machine.tunnels, directory, effects)
-            in_effect = await hubs.sync_all() and not tunnel.is_left_out(after.public_key)
-        return PeerResult(
-            hubs.view(tunnel, after),
-            effects.changed and not asked.dry_run,
-            in_effect,
-            may_reach=directory.registry.may_reach(directory.service, after.group),
-            regroupings=effects.regroupings or UNSET,
-            handover=effects.handover,
-        )
-
-    async def _plan_one(
-        self, asked: PersonAssign, directory: PeerDirectory, by: str
-    ) -> tuple[Plan, _Effects]:
-        peer = await self._hubs.in_thread(lambda: require_in_cluster(directory, asked.name))
-        person = await find_person(self._hubs, asked.who) if asked.who else None
-        command = await self._command_for(asked, peer, person, directory)
-        plan = await Plan.of(self._hubs, [replace(command, by=by)])
-        keys = command.public_key, command.placeholder_key
-        sighted = self._hubs.node.machine.tunnels.sightings.records
-        name = person.name if person else ""
-        now = self._hubs.now()
-        kept = handover.handover_of(command, peer, name, directory, sighted, now)
-        handover.require_decided(asked, peer.name, kept, person, now)
-        if person and not by:
-            handover.require_no_inherited_gain(peer.name, kept, person, plan.regroupings)
-        return plan, _Effects(keys, bool(plan.events), plan.regroupings, kept)
-
-    async def _command_for(
-        self, asked: PersonAssign, peer: KnownPeer, person: Person | None, directory: PeerDirectory
-    ) -> AssignDevice:
-        hubs = self._hubs
-        if person and person.identity != peer.identity:
-            record = directory.records[peer.public_key]
-            roster = Roster.of(hubs)
-            await hubs.in_thread(lambda: comparison.require_expiry(record, person, roster))
-        plain = AssignDevice(
-            directory.service,
-            peer.public_key,
-            person.identity if person else None,
-            copies_nothing=True,
-            drops_group=asked.drop_group,
-        )
-        command = await hubs.in_thread(lambda: handover.settling_key(plain, asked, peer, directory))
-        return without_stale_owner(command, peer, person)
+            return visit.changed(
+                await _assign_one(self._hubs, asked, visit.attempt, visit.grant.hash)
+            )
 
     @performs(api.PersonUnassigned)
     async def person_unassigned(self, request: api.PersonUnassigned) -> api.Suggestions:
@@ -147,51 +109,44 @@ class Assigning:
 
     @performs(api.PersonAssignMany)
     async def person_assign_many(self, request: api.PersonAssignMany) -> api.Assigned:
-        _, directory = await self._hubs.find_as_leader(request.service)
+        tunnel, directory = await self._hubs.find_as_leader(request.service)
+        planner = _planner(self._hubs, tunnel, directory)
         attempt = Attempt.of(self._hubs, request)
-        return await self._assign_many(request, directory, lambda _: None, attempt, by="")
+        return await self._assign_many(request, planner, lambda _: None, attempt)
 
     @performs(api.PortalAssignMany)
     async def portal_assign_many(self, request: api.PortalAssignMany) -> api.Assigned:
         async with self._gate.visit(request, admin=True) as visit:
-            allowed = visit.require_assignable
+            planner = _planner(self._hubs, visit.tunnel, visit.directory, visit.grant.hash)
             return await self._assign_many(
-                request, visit.directory, allowed, visit.attempt, visit.grant.hash
+                request, planner, visit.require_assignable, visit.attempt
             )
 
     async def _assign_many(
         self,
         request: api.PersonAssignMany | api.PortalAssignMany,
-        directory: PeerDirectory,
+        planner: Planner,
         require_allowed: Callable[[KnownPeer], None],
         attempt: Attempt,
-        by: str,
     ) -> api.Assigned:
-        """`by` is the hash of the administrator's sign-in, or "" on the command line."""
         if not request.dry_run and (first := attempt.first_answer(api.Assigned)):
             return replace(first, in_effect=await self._hubs.sync_all())
-        roster = Roster.of(self._hubs)
-        sighted = self._hubs.node.machine.tunnels.sightings.records
-
-        def plan_rows() -> list[Row]:
-            planner = Planner(directory, roster, require_allowed, sighted)
-            return planner.plan(request.assignments)
-
-        rows = await self._hubs.in_thread(plan_rows)
+        directory = planner.directory
+        rows = await self._hubs.in_thread(
+            lambda: planner.rows(request.assignments, require_allowed)
+        )
+        rows = self._tried(rows)
         results = [each.result for each in rows]
         wrong = next((each for each in results if each.problem), None)
         if wrong and not request.dry_run:
             raise Conflict(f"{wrong.device} cannot be assigned: {wrong.problem}", changed=False)
-        plan = await Plan.of(self._hubs, [replace(it, by=by) for row in rows for it in row.steps])
+        plan = await Plan.of(self._hubs, [step for row in rows for step in row.steps])
         for row in rows:
-            if row.steps and isinstance(command := row.steps[-1], AssignDevice):
+            if row.steps and isinstance(command := row.steps[-1], GiveDevice):
                 is_disabled = command.public_key in directory.registry.disabled
-                after = rights_after(command, plan.after, roster, is_disabled=is_disabled)
-                row.result.after = after
-                if (kept := row.result.handover) and command.identity and not by:
-                    person = plan.after.person(command.identity)
-                    device = row.result.device
-                    handover.require_no_inherited_gain(device, kept, person, plan.regroupings)
+                row.result.after = rights_after(
+                    command, plan.after, planner.roster, is_disabled=is_disabled
+                )
         may_reach = _reach_by_group(directory, results)
         answer = api.Assigned(results, regroupings=plan.regroupings, may_reach=may_reach)
         if request.dry_run:
@@ -199,11 +154,81 @@ class Assigning:
         answer = await attempt.commit(plan, replace(answer, changed=bool(plan.steps)))
         return replace(answer, in_effect=await self._hubs.sync_all())
 
+    def _tried(self, rows: Sequence[Row]) -> list[Row]:
+        """Try the rows in turn on a copy of the state, so that each gets its own problem."""
+        steps = [step for row in rows for step in row.steps]
+        trial = excerpt_for(self._hubs.node.machine.tunnels, steps)
+        tried = []
+        for row in rows:
+            try:
+                unless_denied(take(trial, row.steps, self._hubs.now()))
+            except (Conflict, NotFound, TooLarge) as error:
+                tried.append(row.refused(error))
+            else:
+                tried.append(row)
+        return tried
 
-def _assigned_peer(state: Tunnels, directory: PeerDirectory, effects: _Effects) -> KnownPeer:
-    old_key, placeholder_key = effects.keys
-    is_key_ended = (directory.service, placeholder_key) in state.table.records
-    return peer_in(state, directory, placeholder_key if is_key_ended else old_key)
+
+async def _assign_to_owner(hubs: Hubs, request: TunnelSet) -> PeerResult:
+    """Give a device to the guest that the request's `owner` is or makes."""
+    asked = PersonAssign(
+        request.name,
+        request.service,
+        who=request.owner,
+        end_key=request.end_key,
+        keep_key=request.keep_key,
+        dry_run=request.dry_run,
+    )
+
+    def find(roster: Roster, owner: str) -> Person:
+        return holder.guest_for(owner, roster, is_namesake=request.is_namesake)
+
+    return await _assign_one(hubs, asked, Attempt.of(hubs, request), find=find)
+
+
+async def _assign_one(
+    hubs: Hubs,
+    asked: PersonAssign,
+    attempt: Attempt,
+    by: str = "",
+    find: Callable[[Roster, str], Person] = Roster.find_holder,
+) -> PeerResult:
+    """Give a device to the person whom `find` returns, or to nobody if `asked.who` is empty."""
+    tunnel, directory = await hubs.find_as_leader(asked.service)
+    planner = _planner(hubs, tunnel, directory, by)
+
+    def plan_steps() -> tuple[list[Step], Handover]:
+        peer = require_in_cluster(directory, asked.name)
+        person = find(planner.roster, asked.who) if asked.who else None
+        return planner.steps(asked, peer, person), planner.handover(asked, peer, person)
+
+    async def planned() -> tuple[Plan, _Effects]:
+        steps, handover = await hubs.in_thread(plan_steps)
+        plan = await Plan.of(hubs, steps)
+        command = steps[-1]
+        assert isinstance(command, GiveDevice)
+        return plan, _Effects(command.next_key, bool(plan.events), plan.regroupings, handover)
+
+    if asked.dry_run:
+        plan, effects = await planned()
+        after = peer_in(plan.after, directory, effects.key)
+        in_effect = True
+    else:
+        effects = attempt.first_answer(_Effects) or await attempt.commit(*await planned())
+        after = peer_in(hubs.node.machine.tunnels, directory, effects.key)
+        in_effect = await hubs.sync_all() and not tunnel.is_left_out(effects.key)
+    return PeerResult(
+        hubs.view(tunnel, after),
+        effects.changed and not asked.dry_run,
+        in_effect,
+        may_reach=directory.registry.may_reach(directory.service, after.group),
+        regroupings=effects.regroupings or UNSET,
+        handover=effects.handover,
+    )
+
+
+def _planner(hubs: Hubs, tunnel: Tunnel, directory: PeerDirectory, by: str = "") -> Planner:
+    return Planner(directory, Roster.of(hubs), [*tunnel.store.configured()], by)
 
 
 def _reach_by_group(

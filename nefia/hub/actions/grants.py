@@ -27,8 +27,7 @@ from nefia.hub.actions.together import Attempt, Plan
 from nefia.hub.hubs import Hubs, hub_of
 from nefia.hub.peers import claims, peer_settings
 from nefia.hub.peers.free_addresses import room_of
-from nefia.hub.people import comparison, namesakes
-from nefia.hub.people.holder import holder_of
+from nefia.hub.people import comparison, holder, namesakes
 from nefia.hub.people.listing import Roster, known_people
 from nefia.state.commands import AddGrant, Command, RevokeGrants, Step
 from nefia.state.limits import DAY_MS
@@ -186,13 +185,16 @@ class GrantActions:
         await self._node.replica.read()
         grant, warnings = await self.prepare_invitation(request, secret)
         roster = Roster.of(self._hubs)
-        person = await self._hubs.in_thread(lambda: holder_of(request, roster))
-        peer_settings.require_unbound(person, grant.group)
-        grant = replace(grant, invitee=person.identity, owner="")
+        person = await self._hubs.in_thread(lambda: holder.holder_of(request, roster))
+        self.require_group(person)
+        grant = replace(grant, invitee=person.identity)
         self._require_no_link_of_another(grant)
         tunnels = self._node.machine.tunnels
         comparison.require_stated_terms(grant, person, tunnels, self._hubs.now())
         return await self.store_invitation(grant, secret, request.valid, "", warnings)
+
+    def require_group(self, person: Person) -> None:
+        holder.require_group(person, filter(None, [self.configured()]))
 
     def _require_no_link_of_another(self, new: Grant) -> None:
         """Refuse an invitation that would end somebody else's open one of the same name."""
@@ -245,7 +247,6 @@ class GrantActions:
                 kind=GrantKind.INVITATION,
                 service=service,
                 name=name,
-                owner=composed(request.owner),
                 group=as_stored(request.group),
                 client=peer_settings.client_settings(request.client),
                 lifetime_ms=lifetime_ms,
@@ -316,7 +317,9 @@ class GrantActions:
             invitation = replace(invitation, sponsor=stored[by].holder)
         if first := stored.get(invitation.hash):  # A retry may reach another node.
             invitation = replace(invitation, invited_by=first.invited_by)
-        return AddGrant(self._with_origin(invitation), valid.ms if valid else INVITATION_MS, by)
+        valid_ms = valid.ms if valid else INVITATION_MS
+        adds_device = not invitation.replaces
+        return AddGrant(self._with_origin(invitation), valid_ms, by, has_one_holder=adds_device)
 
     async def add(self, grant: Grant, valid_ms: int, by: str = "") -> Grant:
         """Store a link or a sign-in, and return it with its times."""
@@ -388,7 +391,7 @@ class GrantActions:
         return api.Invitation(
             name=grant.name,
             owner=grant.owner or (person.name or person.subject if grant.invitee else None),
-            group=grant.group or None,
+            group=None if grant.replaces else person.group or grant.group or None,
             client=Client(**asdict(grant.client)),
             lifetime_ms=0 if grant.never_expires else grant.lifetime_ms or None,
             expires_at=self.instant(grant.expires_ms),

@@ -13,7 +13,6 @@ from nefia.hub.actions.person_admin import PersonAdmin
 from nefia.hub.actions.regrouping import Move, effects_of
 from nefia.hub.actions.together import Plan
 from nefia.hub.actions.visit import Visit, check_settings
-from nefia.hub.people import labels
 from nefia.hub.people.groups import Groups
 from nefia.hub.people.listing import Roster
 from nefia.state.commands import ChangePerson
@@ -66,15 +65,7 @@ class GroupAdmin:
             if not request.dry_run:
                 effects = await visit.attempt.commit(plan, effects)
                 effects.in_effect = await self._hubs.sync_all()
-                effects.left_open = await self._left_open(people)
             return effects
-
-    async def _left_open(self, moved: Sequence[Person]) -> tuple[str, ...]:
-        roster = Roster.of(self._hubs)
-        disabled = self._hubs.node.machine.tunnels.disabled.records
-        people = (roster.named(each.identity) for each in moved)
-        names = await self._hubs.in_thread(lambda: labels.left_open(people, roster, disabled))
-        return tuple(names[: api.MAX_LISTED])
 
     async def _changeable(self, visit: Visit, ids: Sequence[str]) -> list[Person]:
         """Return these people, or raise a refusal that names one whom the portal cannot change."""

@@ -122,7 +122,6 @@ class HelpDesk:
                 name=request.name,
                 public_key=request.public_key,
                 expires=request.expires,
-                owner=request.owner,
                 group=request.group,
             )
             return await visit.add(asked, request.retry_secret)
@@ -136,17 +135,14 @@ class HelpDesk:
             changer = visit.changer(peer)
             if visit.directory.only_in_file(peer.public_key):
                 raise refusal("in_file")
-            check_settings(request.owner, request.group)
-            is_unedited = not request.is_own_group and as_stored(request.group) == peer.group
+            check_settings("", request.group)
             asked = tunnels.TunnelSet(
                 name=peer.public_key,
                 service=visit.grant.service,
                 expires=request.expires,
-                owner=request.owner,
-                group="" if is_unedited else request.group,
+                group=request.group,
                 unset=request.unset,
                 renews=request.renews,
-                keep_key=request.keep_key,
                 dry_run=request.dry_run,
             ).check()
             is_of_guest = peer.identity is not None and peer.identity.is_local

@@ -1,6 +1,5 @@
 """The actions with which the help desk invites one person or a list, and says what binds them."""
 
-from collections.abc import Iterable
 from hashlib import sha256
 
 from msgspec import json
@@ -18,9 +17,9 @@ from nefia.hub.actions.grants import INVITATION_MS, hash_of, new_secret, other_n
 from nefia.hub.actions.person_admin import PersonAdmin
 from nefia.hub.actions.together import Plan
 from nefia.hub.actions.visit import Visit, check, check_settings
-from nefia.hub.peers.peer_settings import duration_ms, require_unbound
-from nefia.hub.people import comparison, labels, namesakes
-from nefia.hub.people.listing import Roster, find_person, known_people
+from nefia.hub.peers.peer_settings import duration_ms
+from nefia.hub.people import comparison, namesakes
+from nefia.hub.people.listing import Roster, known_people
 from nefia.hub.people.namesakes import KnownPeople
 from nefia.state.commands import ChangePerson, Step
 from nefia.state.records import Grant, GrantKind, Identity, Person
@@ -38,17 +37,10 @@ class Inviting:
     @performs(PortalInvitePerson)
     async def portal_invite_person(self, request: PortalInvitePerson) -> grants.Invited:
         async with self._gate.visit(request, admin=True) as visit:
-            if request.new_person:
-                person, alike = self._new_guest(request, await known_people(self._hubs))
-                if alike and not request.is_namesake:
-                    raise namesakes.is_in_doubt(person.name, alike, self._hubs.now())
-            else:
-                person = await find_person(self._hubs, request.person)
+            person = await self._invitee(request)
             change = await self._checked_change(visit, request, person)
-            if error := (await self._refusals_for_labels([change])).get(person.identity):
-                raise error
             asked = grants.TunnelInvite(
-                request.name, request.valid, request.expires, person.name, request.group
+                request.name, request.valid, request.expires, group=request.group
             )
             secret = request.new_secret or new_secret()
             invitation, warnings = await self._grants.prepare_invitation(asked, secret)
@@ -62,21 +54,21 @@ class Inviting:
                 attempt=visit.attempt,
             )
 
-    async def _refusals_for_labels(
-        self, changes: Iterable[ChangePerson]
-    ) -> dict[Identity, Conflict]:
-        """Return a refusal for each change that sets a limit which a labelled device escapes."""
+    async def _invitee(self, request: PortalInvitePerson) -> Person:
         roster = Roster.of(self._hubs)
-        tunnels = self._hubs.node.machine.tunnels
-        disabled = tunnels.disabled.records
-        people = [
-            changed(tunnels.person(each.identity), each, roster.now)
-            for each in changes
-            if each.group or each.lifetime_ms
-        ]
-        return await self._hubs.in_thread(
-            lambda: labels.refusals_to_invite(people, roster, disabled)
+        if not request.new_person:
+            return await self._hubs.in_thread(lambda: roster.find_holder(request.person))
+        first = self._hubs.node.machine.tunnels.grants.table.records.get(
+            hash_of(request.new_secret)
         )
+        if first:  # A repeat must not add a further namesake.
+            return await self._hubs.in_thread(lambda: roster.named(first.holder))
+        if request.is_namesake:
+            return await self._hubs.in_thread(lambda: roster.new_guest(*_typed_names(request)))
+        person, alike = self._new_guest(request, await known_people(self._hubs))
+        if alike:
+            raise namesakes.is_in_doubt(person.name, alike, self._hubs.now())
+        return person
 
     @performs(guests.PortalInviteMany)
     async def portal_invite_many(self, request: guests.PortalInviteMany) -> guests.InvitedMany:
@@ -101,11 +93,6 @@ class Inviting:
         rows = [await self._row(visit, request, each, known) for each in request.guests]
         results = [result for result, _ in rows]
         changes = {at: change for at, (_, change) in enumerate(rows) if change}
-        refusals = await self._refusals_for_labels(changes.values())
-        for at, change in list(changes.items()):
-            if error := refusals.get(change.identity):
-                results[at] = guests.GuestResult(problem=f"{error.message}; {error.hint}")
-                del changes[at]
         steps, warnings = await self._steps(visit, request, changes, secrets)
         plan = await Plan.of(self._hubs, [step for both in steps.values() for step in both])
         promised = [(each.problem, each.alike) for each in results]
@@ -176,7 +163,6 @@ class Inviting:
                 pattern,
                 hash=hash_of(secrets[at]),
                 name=names[at],
-                owner=change.name,
                 invitee=change.identity,
             )
             steps[at] = change, self._grants.inviting(invitation, request.valid, visit.grant.hash)
@@ -190,10 +176,7 @@ class Inviting:
         A new guest must not get the group or the devices of a stranger with the same name. A guest
         who is only invited so far can be entered again, for example to correct their group.
         """
-        subject = composed(request.new_person)
-        name = composed(request.person_name) or subject
-        check("bad_owner", validation.check_person, subject, name)
-        check_settings(name, "")
+        subject, name = _typed_names(request)
         identity = Identity.local(subject)
         same, alike = known.match(subject, name)
         if same is None:
@@ -229,7 +212,7 @@ class Inviting:
         afterwards = changed(person, change, self._hubs.now())
         if rule.standing(afterwards, self._hubs.now()) != "active":
             raise refusal("suspended")
-        require_unbound(afterwards, as_stored(request.group))
+        self._grants.require_group(afterwards)
         tunnels = self._hubs.node.machine.tunnels
         if not People(tunnels).has_room(person.identity):
             raise refusal("no_room")
@@ -267,6 +250,15 @@ class Inviting:
                 raise error
 
         await self._hubs.in_thread(look)
+
+
+def _typed_names(request: PortalInvitePerson) -> tuple[str, str]:
+    """Return the subject and the name of a new guest."""
+    subject = composed(request.new_person)
+    name = composed(request.person_name) or subject
+    check("bad_owner", validation.check_person, subject, name)
+    check_settings(name, "")
+    return subject, name
 
 
 def _decides(change: ChangePerson) -> bool:

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
 from nefia.api.history import (
+    DeviceAssigned,
     Happening,
     PeerChanged,
     PeerRenamed,
@@ -40,6 +41,7 @@ from nefia.api.hub.tunnels import (
 )
 from nefia.api.services import Traffic
 from nefia.base.errors import NefiaError, NewerFormat
+from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.base.text import MAX_LISTED_KEYS
 from nefia.hub import former_values
 from nefia.hub.actions.regrouping import GroupChange, peer_in
@@ -55,8 +57,8 @@ from nefia.hub.peers.peer_directory import (
     PeerDirectory,
     protected_networks,
 )
-from nefia.hub.people import holder, labels
-from nefia.hub.people.events import events_of_addition
+from nefia.hub.people import holder
+from nefia.hub.people.events import events_of_guest
 from nefia.hub.people.listing import Roster, find_person
 from nefia.hub.service import Tunnel
 from nefia.state.commands import (
@@ -68,7 +70,7 @@ from nefia.state.commands import (
     RotateTunnelKey,
     SetKeyDisabled,
 )
-from nefia.state.records import Outcome, PeerState, TunnelOutcome, unless_refused
+from nefia.state.records import Identity, Outcome, TunnelOutcome, unless_refused
 from nefia.state.tunnels import holders, rule
 from nefia.state.tunnels.together import excerpt
 
@@ -80,16 +82,12 @@ Verb: TypeAlias = Literal["added", "changed", "removed"]
 class PeerAdmin:
     """`commit` takes a command, a request id, and the events to commit with it.
 
-    The portal passes its own `commit`, which adds the visitor's grant to each command. With
-    `has_person`, that grant gives an added device to a person, as an invitation does.
+    The portal passes its own `commit`, which adds the visitor's grant to each command.
     """
 
-    def __init__(
-        self, hubs: Hubs, commit: Commit | None = None, *, has_person: bool = False
-    ) -> None:
+    def __init__(self, hubs: Hubs, commit: Commit | None = None) -> None:
         self._node = hubs.node
         self._hubs = hubs
-        self._has_person = has_person
         self._commit = commit or self._commit_as_operator
 
     async def _commit_as_operator(
@@ -120,8 +118,6 @@ class PeerAdmin:
                 roster = Roster.of(self._hubs)
                 asked = await self._hubs.in_thread(lambda: holder.as_update(asked, peer, roster))
             command = await self._addition(tunnel, directory, asked)
-            if not self._has_person:
-                await self._check_owner(directory, command, request.request_id)
             await RuleAdmin(self._hubs).restrict_new_hub(directory, asked.client)
             return await self._add(tunnel, directory, asked, command, request.request_id)
 
@@ -147,12 +143,14 @@ class PeerAdmin:
         before = excerpt(self._node.machine.tunnels, [person.identity], ())
         result = await self._add(tunnel, directory, asked, command, asked.request_id)
         after = self._node.machine.tunnels
-        for event in events_of_addition(command, before, after, self._node.wall_offset_ms()):
+        for event in events_of_guest(person.identity, before, after, self._node.wall_offset_ms()):
             await hubs.record(event)
+        await hubs.record(DeviceAssigned(addition.service, addition.name, person.id, person.name))
         return result
 
-    @performs(TunnelSet)
     async def set(self, request: TunnelSet) -> PeerResult:
+        """Change all settings but the `owner`, which is an assignment (`assigning`)."""
+        assert not request.owner
         async with self._hubs.adding:
             tunnel, directory = await self._hubs.find_as_leader(request.service)
             asked = await self._hubs.in_thread(
@@ -161,8 +159,6 @@ class PeerAdmin:
                 )
             )
             command = await self._addition(tunnel, directory, asked, renews=request.renews)
-            keeps_key = request.keep_key
-            await self._check_owner(directory, command, request.request_id, keeps_key=keeps_key)
             if request.dry_run:
                 return await self._try(tunnel, directory, command)
             result = await self._add(tunnel, directory, asked, command, request.request_id)
@@ -171,36 +167,6 @@ class PeerAdmin:
                 result.peer.outdated = ()
                 result.changed = True
             return result
-
-    async def _check_owner(
-        self,
-        directory: PeerDirectory,
-        command: AddTunnelPeer,
-        request_id: str,
-        *,
-        keeps_key: bool = False,
-    ) -> None:
-        """Refuse what an owner label only seems to do. `labels` has the rules."""
-        record = directory.records.get(command.public_key)
-        old = directory.of_record(record) if record else None
-        sets_label = isinstance(command, AddTunnelPeerV4) and command.owner
-        has_label = sets_label or (old and old.owner)
-        if not has_label or self._node.machine.remembers(request_id):
-            return
-        trial = self._group_change(command).trial()
-        unless_refused(trial.add(command, self._hubs.now()))
-        new = peer_in(trial, directory, command.public_key)
-        if old and old.owner != new.owner and not keeps_key:
-            labels.require_same_owner(old, new.owner)
-        if not old or _limits(old) != _limits(new):
-            await self._require_no_escape(directory.service, new)
-
-    async def _require_no_escape(self, service: str, peer: KnownPeer) -> None:
-        if peer.identity or not peer.owner:
-            return
-        roster = Roster.of(self._hubs)
-        for person in await self._hubs.in_thread(lambda: labels.people_named(peer.owner, roster)):
-            labels.require_no_escape(peer, service, person, self._node.machine.tunnels, roster)
 
     async def _addition(
         self, tunnel: Tunnel, directory: PeerDirectory, asked: TunnelAdd, *, renews: bool = False
@@ -212,6 +178,8 @@ class PeerAdmin:
             hub = hub_of(tunnel, directory)
             interface = tunnel.config.interface
             command = peer_settings.addition_command(directory, hub, asked, now)
+            if self._needs_holders_rules(directory, command):
+                command = replace(command, has_one_holder=True)
             if renews:
                 lifetime_ms = 0
                 if "expires" not in asked.unset:
@@ -223,20 +191,33 @@ class PeerAdmin:
 
         return await self._hubs.in_thread(complete)
 
+    def _needs_holders_rules(self, directory: PeerDirectory, command: AddTunnelPeerV4) -> bool:
+        """A machine counts too, since an assignment may be committed before this command.
+
+        That cannot be during an upgrade, when only the command for a person's device is refused.
+        """
+        record = directory.records.get(command.public_key)
+        if record is None or not (command.changes_group or command.allowed_ips):
+            return False
+        has_person = directory.of_record(record).identity is not None
+        return has_person or self._node.replica.feature_level >= TRIALS_LEVEL
+
     def _group_change(self, command: PeerCommand, *, is_retry: bool = False) -> GroupChange:
-        """A device's new group can take the default from its person's other devices."""
         place = command.service, command.public_key
-        person = self._node.machine.tunnels.profiles.of(*place).identity
-        people = [person] if person and not is_retry else []
-        return GroupChange(self._hubs, people=people, devices=[place], is_retry=is_retry)
+        return GroupChange(self._hubs, devices=[place], is_retry=is_retry)
+
+    def _person_of(self, command: PeerCommand) -> list[Identity]:
+        """Return the peer's person, or nobody for a machine."""
+        profile = self._node.machine.tunnels.profiles.of(command.service, command.public_key)
+        return [profile.identity] if profile.identity else []
 
     async def _try(
         self, tunnel: Tunnel, directory: PeerDirectory, command: AddTunnelPeer
     ) -> PeerResult:
         """Return the answer to a dry run."""
         change = self._group_change(command)
-        trial = change.trial()
-        unless_refused(trial.add(command, self._hubs.now()))
+        trial = change.trial(*self._person_of(command))
+        unless_refused(holders.add_peer(trial, command, self._hubs.now()))
         peer = peer_in(trial, directory, command.public_key)
         return PeerResult(
             self._hubs.view(tunnel, peer),
@@ -260,13 +241,17 @@ class PeerAdmin:
             await self._hubs.record_files(tunnel, directory, asked.public_key)
         change = self._group_change(_of_peer(command), is_retry=is_repeat and changes_group)
         if old and not is_repeat and isinstance(command, AddTunnelPeer):
-            trial = change.trial()
-            outcome = trial.add(command, self._hubs.now())
+            people = self._person_of(command)
+            trial = change.trial(*people)
+            outcome = holders.add_peer(trial, command, self._hubs.now())
             regroupings, openings = await change.findings(trial)
             new = peer_in(trial, directory, command.public_key)
             event = self._event(command, "changed", directory.of_record(old), new)
             is_change = isinstance(outcome, TunnelOutcome) and outcome.changed
             history = [event, *openings] if is_change else []
+            for who in people:
+                offset_ms = self._node.wall_offset_ms()
+                history += events_of_guest(who, self._node.machine.tunnels, trial, offset_ms)
             result = await self._change(tunnel, directory, command, request_id, None, history)
         else:
             # Only the state knows a new peer's address and person, so its events follow it.
@@ -372,8 +357,6 @@ class PeerAdmin:
             owner = peer.identity and self._node.machine.tunnels.person(peer.identity)
             if owner and not is_disabled and rule.standing(owner, self._hubs.now()) != "active":
                 raise refusal("suspended")  # Enabling the key would not admit it.
-            if not is_disabled and peer.state is PeerState.DISABLED:
-                await self._require_no_escape(directory.service, peer)
             await self._commit(SetKeyDisabled(key, is_disabled), request.request_id, ())
             in_effect = await tunnel.sync_peers() and not tunnel.is_left_out(key)
             after = evolve(directory, registry=tunnel.store.registry())
@@ -461,7 +444,3 @@ class PeerAdmin:
 def _of_peer(command: PeerCommand | AddDeviceOfPerson) -> PeerCommand:
     """Return the part of a command that is about the peer."""
     return command.addition if isinstance(command, AddDeviceOfPerson) else command
-
-
-def _limits(peer: KnownPeer) -> tuple[str, str, int]:
-    return peer.owner, peer.group, peer.expires_ms

@@ -13,27 +13,30 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
+from nefia.api.history import PersonChanged
 from nefia.api.hub import people as api
 from nefia.api.hub.access_answers import Regroupings
 from nefia.api.hub.portal import refusal
-from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError
+from nefia.base.errors import Conflict, InvalidArgument, InvalidConfiguration, NefiaError
 from nefia.base.text import listed
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.actions.gate import Gate
-from nefia.hub.actions.together import Attempt, Plan
+from nefia.hub.actions.together import Attempt, Plan, commit_with_history, unless_denied
 from nefia.hub.actions.visit import Visit, check_settings
 from nefia.hub.dns.settings import lost_upstreams
 from nefia.hub.peers.admission import PeerRegistry
 from nefia.hub.peers.lost_keys import is_placeholder
 from nefia.hub.peers.peer_settings import duration_ms
-from nefia.hub.people import labels, namesakes
+from nefia.hub.people import namesakes
 from nefia.hub.people.left_behind import restricted
 from nefia.hub.people.listing import Roster, find_person, known_people
-from nefia.state.commands import ChangePerson
+from nefia.state.commands import ChangePerson, MovePerson
 from nefia.state.records import GrantKind, Identity, PeerState, Person, TunnelPeer
 from nefia.state.tunnels import group_sources, rule
+from nefia.state.tunnels.moves import move_person
 from nefia.state.tunnels.peers import Tunnels
 from nefia.state.tunnels.people import People
+from nefia.state.tunnels.together import excerpt
 
 OperatorAsked: TypeAlias = (
     api.PersonSet
@@ -52,9 +55,9 @@ class _Effects(Struct, frozen=True):
     identity: Identity
     name: str
     changed: bool
-    existed: bool
-    regrouped: tuple[str, ...]
-    regroupings: Regroupings
+    existed: bool = False
+    regrouped: tuple[str, ...] = ()
+    regroupings: Regroupings = ()
 
 
 class PersonAdmin:
@@ -108,6 +111,31 @@ class PersonAdmin:
     @performs(api.PersonDelete)
     async def person_delete(self, request: api.PersonDelete) -> api.PersonDetail:
         return await self._for_operator(request, deletes=True)
+
+    @performs(api.PersonMerge)
+    async def person_merge(self, request: api.PersonMerge) -> api.PersonDetail:
+        hubs = self._hubs
+        machine = await self._node.replica.read()
+        into = await find_person(hubs, request.into)
+        effects = _Effects(into.identity, into.name, changed=True)
+        if machine.remembers(request.request_id) and not request.dry_run:
+            return await self._answer(effects)  # The guest is gone.
+        guest = await find_person(hubs, request.who)
+        if guest == into or not guest.identity.is_local:
+            raise InvalidArgument(
+                "only a guest can be merged, and only into somebody else",
+                hint="name the guest first; for two accounts of staff, use nefia person move",
+            )
+        command = MovePerson(guest.identity, into.identity, guest.name)
+        trial = excerpt(machine.tunnels, [guest.identity, into.identity], ())
+        unless_denied(move_person(trial, command, hubs.now()))
+        if request.dry_run:
+            return await self._detail(trial.person(into.identity), trial)
+        merged = PersonChanged(
+            guest.name, guest.id, "changed", (f"id: {into.id}", f"name: {into.name}")
+        )
+        await commit_with_history(hubs, [command], [merged], request.request_id)
+        return await self._answer(effects)
 
     @performs(api.PortalPeople)
     async def portal_people(self, request: api.PortalPeople) -> api.PersonPage:
@@ -163,6 +191,8 @@ class PersonAdmin:
             return await self._answer(first)
         name = composed(request.name)
         roster = Roster.of(self._hubs)
+        if identity.is_local and request.is_namesake:
+            identity = (await self._hubs.in_thread(lambda: roster.new_guest(name))).identity
         known = await self._hubs.in_thread(lambda: roster.with_identity(identity))
         if known and known.is_deleted and known.is_suspended:
             raise namesakes.is_known(name, known, roster.now)
@@ -173,11 +203,12 @@ class PersonAdmin:
 
     async def _require_own_name(self, name: str, who: Identity, *, is_namesake: bool) -> None:
         """Refuse a name that stands for another person, or may."""
-        known = await known_people(self._hubs, but=who)
-        same, alike = known.match(name)
+        if is_namesake:
+            return
+        same, alike = (await known_people(self._hubs, but=who)).match(name)
         if same:
             raise namesakes.is_known(name, same, self._hubs.now())
-        if alike and not is_namesake:
+        if alike:
             hint = "if it is somebody else, add --namesake"
             raise namesakes.is_in_doubt(name, alike, self._hubs.now(), hint)
 
@@ -213,7 +244,6 @@ class PersonAdmin:
     ) -> api.PersonDetail:
         if command.deletes:
             self._require_present_issuer(command)
-            await self._require_none_left(command.identity)
         if isinstance(asked, api.NewName) and command.new_name != command.name:
             who = command.identity
             await self._require_own_name(command.new_name, who, is_namesake=asked.is_namesake)
@@ -223,16 +253,10 @@ class PersonAdmin:
             return await self._change(command, attempt)
         plan = await Plan.of(self._hubs, [command])
         return replace(
-            await self._detail(plan.after.person(command.identity)),
+            await self._detail(plan.after.person(command.identity), plan.after),
+            warnings=self._dropped_groups(command.identity, plan.after),
             regrouped=self._regrouped(command.identity, plan.after),
             regroupings=plan.regroupings,
-        )
-
-    async def _require_none_left(self, who: Identity) -> None:
-        roster = Roster.of(self._hubs)
-        disabled = self._node.machine.tunnels.disabled.records
-        await self._hubs.in_thread(
-            lambda: labels.require_none_left(roster.named(who), roster, disabled)
         )
 
     def _require_same_guest(self, renaming: ChangePerson) -> None:
@@ -240,11 +264,16 @@ class PersonAdmin:
         who = renaming.identity
         if not who.is_local:
             return
-        grants = self._people.grants(who, self._hubs.now())
-        invited = [it for it in grants if it.kind is GrantKind.INVITATION and it.holder == who]
-        devices = [it.name for it in self._people.devices(who)] + [it.name for it in invited]
-        if devices:
-            labels.require_same_hands(renaming.name, renaming.new_name, listed(devices))
+        invited = [each.name for each in self._people.invitations(who, self._hubs.now())]
+        if devices := [each.name for each in self._people.devices(who)] + sorted(invited):
+            raise Conflict(
+                f"{renaming.name} may have a copy of the file of {listed(devices)}, which a new "
+                "name does not end",
+                changed=False,
+                hint="for the same human, add --keep-key; otherwise hand the device on with nefia "
+                "person assign WHO DEVICE --end-key",
+                reason="other_hands",
+            )
 
     def _require_present_issuer(self, command: ChangePerson) -> None:
         """A deleted person stays suspended, and at a former issuer that keeps all newcomers out."""
@@ -283,8 +312,21 @@ class PersonAdmin:
         effects = _Effects(
             who, command.name, bool(plan.events), existed, regrouped, plan.regroupings
         )
+        dropped = self._dropped_groups(who, plan.after)
         detail = await self._answer(await attempt.commit(plan, effects))
-        return replace(detail, warnings=await self._lost_upstreams(old_devices, registries))
+        return replace(
+            detail, warnings=dropped + await self._lost_upstreams(old_devices, registries)
+        )
+
+    def _dropped_groups(self, who: Identity, after: Tunnels) -> tuple[str, ...]:
+        """Say which devices lose a group of their own, which an older release has stored."""
+        said = []
+        for peer in People(after).devices(who):
+            place = peer.service, peer.public_key
+            own_group = group_sources.own_group(self._people.tunnels.profiles.of(*place))
+            if own_group and not group_sources.own_group(after.profiles.of(*place)):
+                said.append(f"The group {own_group} that {peer.name} has of its own is deleted.")
+        return tuple(said)
 
     async def _answer(self, effects: _Effects) -> api.PersonDetail:
         """Bring the hubs up to date, and describe the person as they are now."""
@@ -327,21 +369,26 @@ class PersonAdmin:
     def _groups_of_devices(self, who: Identity, people: People) -> dict[TunnelPeer, str]:
         roster = Roster.of(self._hubs)
         person = people.tunnels.person(who)
-        return {it: self._device(it, person, roster).group or "" for it in people.devices(who)}
+        return {
+            it: self._device(it, person, people, roster).group or "" for it in people.devices(who)
+        }
 
     async def _page(self, asked: api.PersonFilter) -> api.PersonPage:
         roster = Roster.of(self._hubs)
         return await self._hubs.in_thread(lambda: roster.page(asked))
 
-    async def _detail(self, person: Person) -> api.PersonDetail:
+    async def _detail(self, person: Person, trial: Tunnels | None = None) -> api.PersonDetail:
+        """`trial` has the person's devices as a dry run would leave them."""
         roster = Roster.of(self._hubs)
         who = person.identity
-        devices = [self._device(each, person, roster) for each in self._people.devices(who)]
+        people = People(trial) if trial else self._people
+        devices = [self._device(each, person, people, roster) for each in people.devices(who)]
         grants = self._people.grants(who, roster.now)
         admitted = await self._hubs.in_thread(lambda: roster.admitted_by(who))
-        same_owner = await self._hubs.in_thread(lambda: roster.with_same_owner(person))
-        disabled = self._node.machine.tunnels.disabled.records
-        left_open = await self._hubs.in_thread(lambda: labels.left_open([person], roster, disabled))
+        left_open = []
+        if person.is_suspended:
+            disabled = self._node.machine.tunnels.disabled.records
+            left_open = await self._hubs.in_thread(lambda: roster.labelled(disabled))
         return api.PersonDetail(
             person=roster.shown(person, len(devices)),
             devices=devices,
@@ -349,15 +396,16 @@ class PersonAdmin:
             invitations=sorted(each.name for each in grants if each.kind is GrantKind.INVITATION),
             admitted=admitted[: api.MAX_LISTED_NAMES],
             admitted_count=len(admitted),
-            same_owner=tuple(same_owner[: api.MAX_LISTED_NAMES]),
             left_open=tuple(left_open[: api.MAX_LISTED_NAMES]),
         )
 
-    def _device(self, peer: TunnelPeer, person: Person, roster: Roster) -> api.PersonDevice:
-        """`person` is the device's, and may be as a dry run would leave them."""
+    def _device(
+        self, peer: TunnelPeer, person: Person, people: People, roster: Roster
+    ) -> api.PersonDevice:
+        """`person` is the device's. Both may be as a dry run would leave them in `people`."""
         tunnels = self._node.machine.tunnels
         key = peer.public_key
-        profile = roster.profiles[peer.service, key]
+        profile = people.tunnels.profiles.of(peer.service, key)
         terms = rule.terms(peer, profile, {(person.issuer, person.subject): person}, roster.now)
         access = tunnels.access.table.records.get(peer.service)
         return api.PersonDevice(

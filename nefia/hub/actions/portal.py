@@ -21,10 +21,9 @@ from nefia.hub.actions.lifetimes import with_lifetime
 from nefia.hub.actions.provider import name_of
 from nefia.hub.actions.rechecks import Rechecks
 from nefia.hub.actions.visit import Visit, active_peer, check
+from nefia.hub.peers.claims import group_of
 from nefia.hub.peers.lost_keys import is_placeholder
-from nefia.hub.people import comparison, labels
 from nefia.hub.people.left_behind import left_behind
-from nefia.hub.people.listing import Roster
 from nefia.state.commands import RenewDevices, RevokeGrants
 from nefia.state.records import Grant, GrantKind, Identity
 from nefia.state.tunnels import rule, validation
@@ -76,18 +75,8 @@ class PortalActions:
         async with self._gate.visit(request, *INVITATIONS) as visit:
             if visit.grant.replaces:
                 return await visit.replace_file(request.public_key, request.retry_secret)
-            if visit.grant.kind is GrantKind.INVITATION and await self._would_escape(visit.grant):
-                raise refusal("bad_link")
             asked = with_lifetime(_invited(visit.grant, request.public_key), visit)
             return await visit.add(asked, request.retry_secret)
-
-    async def _would_escape(self, invitation: Grant) -> bool:
-        """The person on the label may have been added, and limited, while the link was open."""
-        if invitation.invitee or not invitation.owner:
-            return False
-        group = comparison.group_of(invitation, self._node.machine.tunnels)
-        roster = Roster.of(self._hubs)
-        return any(await self._hubs.in_thread(lambda: labels.escaped_by(invitation, group, roster)))
 
     # Signing in and out.
 
@@ -154,9 +143,6 @@ class PortalActions:
         lifetime_ms = round(openid.lifetime * 1000)
         await self._grants.commit(RenewDevices(grant.hash, keys, lifetime_ms, ""))
 
-    def _group_of(self, grant: Grant, openid: OpenIdConfig) -> str:
-        return self._gate.provider.group_of(grant.holder, grant.claims, openid)
-
     def _signed_in(self, secret: str, grant: Grant, portal: PortalConfig) -> api.SignedIn:
         left_seconds = max(0, grant.expires_ms - self._hubs.now()) // 1000
         return api.SignedIn(secret, left_seconds, self._me(grant, portal))
@@ -167,7 +153,7 @@ class PortalActions:
         return api.Me(
             **asdict(self._grants.sign_in(grant, portal)),
             tunnel=grant.service,
-            group=(person.group or self._group_of(grant, openid) or None) if openid else None,
+            group=(person.group or group_of(grant.claims, openid) or None) if openid else None,
             device_limit=rule.device_limit(person, openid.devices) if openid else 0,
             sign_in_by=self._rechecks.sign_in_by(grant.holder),
             are_people_at_risk=is_admin(grant, portal.openid) and self._rechecks.has_risks(),
@@ -210,7 +196,6 @@ class PortalActions:
                 name=f"{'-'.join(request.name.split())}@{grant.person}",
                 public_key=request.public_key,
                 expires=Duration(f"{round(openid.lifetime * 1000)}ms"),
-                owner=grant.name,
             )
             return await visit.add(asked, request.retry_secret, openid.devices)
 

@@ -15,7 +15,6 @@ from nefia.hub.actions.regrouping import GroupChange
 from nefia.hub.actions.together import commit_with_history
 from nefia.hub.hubs import Hubs
 from nefia.hub.peers import claims as by_claims
-from nefia.hub.people import claim_mapping
 from nefia.hub.people.comparison import covers
 from nefia.hub.people.findings import Loss
 from nefia.state.commands import RevokeGrants, VouchForPerson
@@ -92,7 +91,7 @@ class Provider:
         access = tunnels.access.table.records.get(service)
         if access is None or person.is_refused or person.claimed_group is None:
             return None
-        group = self.group_of(who, values, portal.openid)
+        group = by_claims.group_of(values, portal.openid)
         if covers(access, group, person.claimed_group):
             return None
         return Loss("lesser_group", group or "(none)", answer)
@@ -130,7 +129,7 @@ class Provider:
         self, who: Identity, claims: tuple[str, ...], openid: OpenIdConfig, name: str = ""
     ) -> str:
         """Give an admitted person the group for these claims, and return it."""
-        group = self.group_of(who, claims, openid)
+        group = by_claims.group_of(claims, openid)
         is_unmapped = not group and not openid.groups
         name = name or self.known_name(who)
         await self._store(VouchForPerson(who, name, group, claims, is_unmapped))
@@ -143,10 +142,6 @@ class Provider:
         # A stranger gets no record, since anybody may have an account at the provider.
         if people.tunnels.person(who).name or people.devices(who) or people.grants(who, now):
             await self._store(VouchForPerson(who, self.known_name(who), None))
-
-    def group_of(self, who: Identity, claims: Collection[str], openid: OpenIdConfig) -> str:
-        person = self._node.machine.tunnels.person(who)
-        return by_claims.group_of(claims, openid, person, self._devices(who))
 
     def _devices(self, who: Identity) -> list[PeerProfile]:
         tunnels = self._node.machine.tunnels
@@ -175,8 +170,6 @@ class Provider:
             old_groups = {each.group for each in self._devices(old.identity)}
         else:
             old_groups = {old.claimed_group}
-        # Right after a push that ends the mapping, an empty group must not count as a missing one.
-        await claim_mapping.record(self._node, self._hubs.tunnels())
         change = GroupChange(self._hubs, people=[command.identity])
         trial = change.trial(command.identity)
         People(trial).vouch(command, self._hubs.now())

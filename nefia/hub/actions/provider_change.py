@@ -13,7 +13,7 @@ from nefia.api.history import PersonChanged
 from nefia.api.hub import provider_change as api
 from nefia.api.remarks import Remark
 from nefia.api.remarks.rechecks import PeopleLeftBehind
-from nefia.base.errors import Conflict, NotFound
+from nefia.base.errors import Conflict, InvalidArgument, NotFound
 from nefia.base.text import listed
 from nefia.config import ServiceConfig
 from nefia.config.schema.portal import PortalConfig
@@ -106,6 +106,8 @@ class ProviderChange:
     async def person_move(self, request: api.PersonMove) -> api.Moved:
         old = Identity(request.issuer, request.subject)
         new = Identity(request.new_issuer, request.new_subject)
+        if old.is_local:
+            raise InvalidArgument("a guest has no issuer", hint="use nefia person merge")
         async with self._gate.turn(request):
             machine = await self._node.replica.read()
             people = People(machine.tunnels)

@@ -42,7 +42,6 @@ from nefia.hub.dns.service import DnsService
 from nefia.hub.hubs import Hubs
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.peers.survey import Survey
-from nefia.hub.people import claim_mapping
 from nefia.services.interface import ServiceState
 from nefia.state.commands import SetAccess
 from nefia.state.records import AccessPolicy, AccessRule, PolicyBase, TunnelAccess
@@ -295,8 +294,6 @@ class RuleAdmin:
     async def commit(self, plan: Plan, command: SetAccess, request_id: str = "") -> bool:
         """Return whether the change is in effect."""
         tunnel = self._hubs.tunnel(plan.service)
-        # The first devices of a new hub may come before the leader's next look.
-        await claim_mapping.record(self._node, self._hubs.tunnels())
         history = events_of(plan.service, plan.before, plan.after)
         if opened := opened_by_policy(plan.service, plan.effect):
             history.append(opened)

@@ -12,22 +12,24 @@ from typing import Any
 
 import msgspec
 from attrs import frozen
+from msgspec.structs import replace
 
 from nefia.api.action import Request
 from nefia.api.history import Happening
 from nefia.api.hub.access_answers import Regroupings
 from nefia.api.hub.portal import refusal
+from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.hub.actions.regrouping import GroupChange, Move, findings_of
 from nefia.hub.hubs import Hubs
 from nefia.hub.people.comparison import group_of
 from nefia.hub.people.events import events_of
 from nefia.state.commands import (
     AddGrant,
-    AssignDevice,
     ChangeOfAccess,
     ChangePerson,
     ChangeTogether,
     ChangeWithHistory,
+    GiveDevice,
     Step,
 )
 from nefia.state.limits import MAX_EVENTS
@@ -53,10 +55,13 @@ class Plan:
     @classmethod
     async def of(cls, hubs: Hubs, steps: Sequence[Step]) -> Plan:
         """Raises the error with which the state would refuse a step."""
+        # A person's group overrides those of their devices, so it need not wait for an upgrade.
+        if hubs.node.replica.feature_level >= TRIALS_LEVEL:
+            steps = [*map(_dropping_own_groups, steps)]
         for step in steps:
             step.check()
         before = hubs.node.machine.tunnels
-        after = _unless_denied(rehearse(before, steps, hubs.now()))
+        after = unless_denied(rehearse(before, steps, hubs.now()))
         events = [*events_of(steps, before, after, hubs.node.wall_offset_ms())]
         regroupings, openings = await findings_of(hubs, [*_moves(hubs, steps, after)])
         return cls(steps, after, events, regroupings, openings)
@@ -65,21 +70,24 @@ class Plan:
         return tuple([each for each in self.regroupings if each.service == service])
 
 
+def _dropping_own_groups(step: Step) -> Step:
+    if isinstance(step, ChangePerson) and step.group:
+        return replace(step, drops_own_groups=True)
+    return step
+
+
 def _moves(hubs: Hubs, steps: Sequence[Step], after: Tunnels) -> Iterator[Move]:
     before = hubs.node.machine.tunnels
-    assignments = [each for each in steps if isinstance(each, AssignDevice)]
+    assignments = [each for each in steps if isinstance(each, GiveDevice)]
     grants = [each.grant for each in steps if isinstance(each, AddGrant)]
     invitations = [each for each in grants if not each.replaces]
     # The invited device stands for a person who has no other.
     only_invited = {it.holder for it in invitations if not People(before).devices(it.holder)}
     changed = [each.identity for each in steps if isinstance(each, ChangePerson)]
-    # A device's group can take the default from the other devices of its new person.
-    changed += [each.identity for each in assignments if each.identity]
     change = GroupChange(
         hubs,
         people=[who for who in changed if who not in only_invited],
         devices=[(it.service, it.public_key) for it in assignments],
-        in_same_hands=[(it.service, it.public_key) for it in assignments if it.is_same_human],
         new_keys={
             (it.service, it.public_key): (it.service, it.placeholder_key)
             for it in assignments
@@ -159,19 +167,19 @@ async def commit_with_history(
         history = ()
     events = tuple(map(hubs.node.history.command_for, history[-MAX_EVENTS:]))
     outcome = await hubs.context.commit(ChangeWithHistory(tuple(changes), events), request_id)
-    _unless_denied(outcome)
+    unless_denied(outcome)
     for each in history:
         hubs.log(each)
     return outcome
 
 
-def _unless_denied[T](result: T | Refusal | Denial) -> T:
+def unless_denied[T](result: T | Refusal | Denial) -> T:
     if isinstance(result, Denial):
         raise refusal(result.reason)
     return unless_refused(result)
 
 
 def _answer_in[T](outcome: object, kind: type[T]) -> T:
-    answered = _unless_denied(outcome)
+    answered = unless_denied(outcome)
     assert isinstance(answered, AnswerOutcome)
     return msgspec.json.decode(answered.answer, type=kind)

@@ -209,8 +209,7 @@ class Visit:
             by_grant = commands.AddPeerByGrant(self.grant.hash, command, device_limit, True)
             return await self.grants.commit(by_grant)
 
-        has_person = bool(device_limit) or self.grant.kind is GrantKind.INVITATION
-        added = await PeerAdmin(self.hubs, commit, has_person=has_person).add(
+        added = await PeerAdmin(self.hubs, commit).add(
             replace(asked, service=self.directory.service)
         )
         return _handout(added.peer, file(added.peer, ""), in_effect=added.in_effect)

@@ -16,7 +16,6 @@ from nefia.hub.access.restriction import Restriction
 from nefia.hub.access.spans import Spans
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.link.routes import routed_networks
-from nefia.hub.peers import claims
 from nefia.hub.peers.review import Review
 from nefia.state.records import (
     AccessPolicy,
@@ -134,9 +133,6 @@ class Admission:
     """The keys of all peers that are, or may again be, let in."""
     restriction: Restriction | None = None
     """What the admitted peers may reach, or None without access rules."""
-    ungrouped_people: tuple[str, ...] = ()
-    """The staff who have a device without a group. An expired device counts too, since a sign-in
-    renews it."""
     review: Review = field(factory=Review)
     """The admitted devices whose rights deserve a look. Without access rules there are none."""
     named_networks: Spans = field(factory=Spans)
@@ -206,7 +202,6 @@ def admit(
         routes=frozenset(routed_networks(hub, peers.values())),
         known=frozenset(({*in_file, *hooks.added} - records.keys()) | groups.keys()),
         restriction=Restriction.of(access, admitted, groups) if access else None,
-        ungrouped_people=_ungrouped_people(service, groups, registry),
         review=_review(active.values(), registry, access) if access else Review(),
         named_networks=_named_networks(service, active, registry),
         closed_gateway=registry.closed_gateway(service, hub) if admitted else None,
@@ -245,14 +240,7 @@ def _named_networks(service: str, keys: Iterable[str], registry: PeerRegistry) -
 def _review(peers: Iterable[TunnelPeer], registry: PeerRegistry, access: TunnelAccess) -> Review:
     profiles = ((each, registry.profiles.get((each.service, each.public_key))) for each in peers)
     devices = ((peer, profile, registry.terms(peer)) for peer, profile in profiles if profile)
-    return Review.of(devices, registry.people, access)
-
-
-def _ungrouped_people(
-    service: str, groups: Mapping[str, str], registry: PeerRegistry
-) -> tuple[str, ...]:
-    keys = (key for key, group in groups.items() if not group and key not in registry.barred)
-    return claims.ungrouped(registry.profiles.get((service, key)) for key in keys)
+    return Review.of(devices, access)
 
 
 def _mistakes(of_file: Iterable[WireguardPeer]) -> Iterator[str]:

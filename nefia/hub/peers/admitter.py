@@ -82,9 +82,8 @@ class Admitter:
             for warning in GroupsWithoutRules.of(name, mistyped):
                 similar = (in_other_case(it, restriction.access.groups) for it in warning.first)
                 yield replace(warning, similar=tuple(dict.fromkeys(filter(None, similar))))
-            yield from self.in_force.review.warnings(name)
-            ungrouped = self.in_force.ungrouped_people
-            yield from claims.warnings(ungrouped, restriction.access, store.configured())
+            maps_claims = claims.decide_groups(store.configured())
+            yield from self.in_force.review.warnings(name, maps_claims=maps_claims)
         elif self.inputs and self.inputs.registry.access:
             tunnels = {it.name for it in store.configured() if isinstance(it, WireguardConfig)}
             for former in sorted(set(self.inputs.registry.access) - tunnels):

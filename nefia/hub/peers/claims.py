@@ -4,14 +4,11 @@ A device without a group gets the tunnel's default, which may be `any`. So losin
 never leave a device without one.
 """
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable
 
-from nefia.api.remarks.access import PeopleUngrouped
-from nefia.base.text import listed
 from nefia.config import ServiceConfig
 from nefia.config.schema.portal import EVERYBODY, UNMATCHED, OpenIdConfig, PortalConfig
 from nefia.config.tunnel.peer_names import as_stored
-from nefia.state.records import PeerProfile, Person, TunnelAccess
 
 
 def named(
@@ -41,46 +38,15 @@ def admit(claims: Collection[str], openid: OpenIdConfig) -> bool:
     return any(value in openid.staff for value in claims)
 
 
-def group_of(
-    claims: Collection[str], openid: OpenIdConfig, person: Person, devices: Iterable[PeerProfile]
-) -> str:
-    """Return the group for a person who has these claim values and devices, or "" for none."""
+def group_of(claims: Collection[str], openid: OpenIdConfig) -> str:
+    """Return the group for a person who has these claim values, or "" for none."""
     matches = (group for value, group in openid.groups if value in claims)
     if group := next(matches, openid.fallback_group):
         return as_stored(group)
-    if openid.groups and not _was_left_ungrouped(person, devices):
-        return UNMATCHED
-    return ""
+    return UNMATCHED if openid.groups else ""
 
 
-def _was_left_ungrouped(person: Person, devices: Iterable[PeerProfile]) -> bool:
-    """Tell whether an older version gave this person's devices no group, although they match none.
-
-    No upgrade locks such a person out. Status names them instead.
-    """
-    following = [each for each in devices if not each.is_group_fixed]
-    if not following or any(each.has_lost_group for each in following):
-        return False
-    has_record = bool(person.name)
-    if has_record:
-        return person.claimed_group == "" and not person.is_unmapped
-    return not any(each.group for each in following)  # Only the devices of 0.3.0 know.
-
-
-def ungrouped(devices: Iterable[PeerProfile | None]) -> tuple[str, ...]:
-    """Name the staff who own these devices without a group, unless an administrator chose that."""
-    owners = {
-        each.identity.id: each.owner
-        for each in devices
-        if each and each.identity and not (each.identity.is_local or each.is_group_fixed)
-    }
-    return tuple(sorted(f"{owner} ({person})".lstrip() for person, owner in owners.items()))
-
-
-def warnings(
-    people: tuple[str, ...], access: TunnelAccess, services: Iterable[ServiceConfig]
-) -> Iterator[PeopleUngrouped]:
-    """Warn if the default opens anything to these people, although `groups` is meant to decide."""
+def decide_groups(services: Iterable[ServiceConfig]) -> bool:
+    """Tell whether the portal among these services gives groups by the claims."""
     portals = (each for each in services if isinstance(each, PortalConfig))
-    if people and access.rules_of("") and any(p.openid and p.openid.groups for p in portals):
-        yield PeopleUngrouped(access.service, listed(people), len(people))
+    return any(each.openid and each.openid.groups for each in portals)

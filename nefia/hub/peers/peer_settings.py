@@ -31,7 +31,7 @@ from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory, command_for
 from nefia.state.commands import AddTunnelPeerV4, SetTunnelDefaults
 from nefia.state.limits import MAX_LIFETIME_MS
-from nefia.state.records import ClientSettings, PeerProfile, PeerState, Person, TunnelDefaults
+from nefia.state.records import ClientSettings, PeerProfile, PeerState, TunnelDefaults
 from nefia.state.tunnels import rule
 from nefia.state.tunnels.profiles import changed_defaults, changed_profile
 
@@ -46,12 +46,6 @@ def require_in_cluster(directory: PeerDirectory, name: str) -> KnownPeer:
             reason="in_file",
         )
     return peer
-
-
-def require_unbound(person: Person, group: str) -> None:
-    """Refuse to give a device a group that its person's would override."""
-    if person.group and group not in ("", person.group):
-        raise refusal("bound")
 
 
 def renewal_ms(directory: PeerDirectory, key: str, services: Iterable[ServiceConfig]) -> int:
@@ -142,9 +136,6 @@ def addition_command(
     if key in directory.records:
         # Also for a peer of nobody, since an assignment may be committed before this command.
         command = replace(command, copies_nothing=True)
-    if before.identity:
-        person = rule.person_of(before.identity, directory.registry.people)
-        require_unbound(person, request.group)
     if (client := changed_profile(before, command).client) != before.client:
         ClientFile.of(hub, client).check()
     return command

@@ -114,17 +114,6 @@ class PeopleIndex:
         return Counter(profile.identity for _, profile in self._live())
 
     @cached_property
-    def owner_labels(self) -> dict[Identity | None, list[str]]:
-        """The labels of each person's devices, also of the removed ones."""
-        profiles = _grouped(self.profiles.values(), lambda profile: profile.identity)
-        return {who: [each.owner for each in own] for who, own in profiles.items()}
-
-    @cached_property
-    def by_owner(self) -> dict[str, list[Device]]:
-        """By the label, without its case."""
-        return _grouped(self._live(), lambda device: device[1].owner.casefold())
-
-    @cached_property
     def by_person(self) -> dict[Identity | None, list[Device]]:
         return _grouped(self._live(), lambda device: device[1].identity)
 

@@ -1,33 +1,36 @@
-"""Works out what a list of assignments would do, and which peers still need a person.
+"""Turns assignments into steps for the log, and suggests a person for each machine.
 
-An *assignment* gives a device to a person, such as `anns-laptop` to Ann. The device's group and
-expiry may change by that, so each `Row` of the plan shows them before and after. A device's *owner
-label* is only free text, from which a person is suggested.
+An *assignment* gives a device to a person, such as `anns-laptop` to Ann, or to nobody. The state
+has the rules (`state.tunnels.holders`). The leader only makes sure that nobody is surprised by what
+becomes of the key: a person's device that works needs `end_key`, and a machine `end_key` or
+`keep_key`. No name and no label tells who has a copy of a machine's file.
 
 Call it in a thread, since it goes through all peers and people.
 """
 
-from collections import Counter, defaultdict
-from collections.abc import Callable, Container, Iterable, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property
 
 from attrs import define, field, frozen
 from msgspec.structs import replace
 
 from nefia.api.hub import assignments as api
-from nefia.api.hub.portal import refusal
+from nefia.api.hub.people import PersonAssign
+from nefia.api.hub.tunnels import Handover
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound, Permission
+from nefia.config import ServiceConfig
 from nefia.config.tunnel.peer_names import composed
 from nefia.hub.peers.known_peer import FILE, KnownPeer
+from nefia.hub.peers.lost_keys import is_placeholder, new_ended_key, unknown_preshared_key
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.peers.peer_settings import require_in_cluster
-from nefia.hub.people import comparison, namesakes
-from nefia.hub.people.handover import handover_of, require_decided, settling_key
+from nefia.hub.people import comparison, holder, namesakes
 from nefia.hub.people.listing import Roster
 from nefia.hub.people.namesakes import KnownPeople
-from nefia.state.commands import AssignDevice, ChangePerson, Step
-from nefia.state.records import Identity, PeerState, Person
-from nefia.state.tunnels import rule, validation
+from nefia.state.commands import ChangePerson, GiveDevice, Step
+from nefia.state.records import PeerProfile, PeerState, Person
+from nefia.state.tunnels import group_sources, rule, validation
 from nefia.state.tunnels.peers import Tunnels
 
 
@@ -37,105 +40,129 @@ class Row:
     steps: Sequence[Step] = ()
     """Empty if the assignment has a problem, or changes nothing."""
 
+    def refused(self, error: NefiaError) -> Row:
+        """By the handover, the caller knows which options the row takes."""
+        # The refusals for the portal are whole sentences, and their hints are for the command line.
+        hint = "" if error.message.endswith(".") else error.hint
+        problem = "; ".join(filter(None, (error.message, hint)))
+        result = self.result
+        return Row(
+            api.AssignmentResult(device=result.device, problem=problem, handover=result.handover)
+        )
+
 
 @define
 class Planner:
     directory: PeerDirectory
     roster: Roster
-    require_allowed: Callable[[KnownPeer], None]
-    """Raises a refusal for a peer that the asker may not give away."""
-    sighted: Container[tuple[str, str]]
-    """The tunnel and the key of each peer that has been in use."""
+    services: Sequence[ServiceConfig]
+    by: str = ""
+    """The hash of the sign-in that asks, or "" for an operator."""
     _keys: set[str] = field(init=False, factory=set)
     _added: dict[str, Person] = field(init=False, factory=dict)
     """The people whom earlier rows add, by their names."""
-    _counts: Counter[Identity | None] = field(init=False)
 
-    def __attrs_post_init__(self) -> None:
-        self._counts = self.roster.device_counts()
+    def steps(
+        self, asked: PersonAssign | api.Assignment, peer: KnownPeer, person: Person | None
+    ) -> list[Step]:
+        """Return the steps that give a peer to a person, or to a new guest. Raises Conflict."""
+        if asked.keep_key and asked.end_key:
+            raise InvalidArgument(
+                "a key cannot be both kept and ended", hint="ask for one of the two"
+            )
+        to = person.identity if person else None
+        ends_key = asked.end_key
+        if peer.identity != to:
+            ends_key = _ends_key(asked, peer)
+            if person:
+                holder.require_group(person, self.services)
+                record = self.directory.records[peer.public_key]
+                comparison.require_expiry(record, person, self.roster)
+        service = self.directory.service
+        command = GiveDevice(service, peer.public_key, to, self.by, asked.drop_group)
+        if ends_key:
+            key = new_ended_key()
+            command = replace(command, placeholder_key=key)
+            if peer.has_preshared_key:
+                sealed = self.directory.sealed(unknown_preshared_key(), key)
+                command = replace(command, sealed_key=sealed)
+        if person and not self.roster.with_identity(person.identity):
+            return [ChangePerson(person.identity, person.name, by=self.by), command]
+        return [command]
 
-    def plan(self, assignments: Sequence[api.Assignment]) -> list[Row]:
+    def handover(
+        self, asked: PersonAssign | api.Assignment, peer: KnownPeer, person: Person | None
+    ) -> Handover:
+        moves = peer.identity != (person.identity if person else None)
+        former = self.roster.named(peer.identity) if moves and peer.identity else None
+        has_file = not is_placeholder(peer.public_key)
+        place = self.directory.service, peer.public_key
+        own_group = group_sources.own_group(self.roster.profiles.get(place) or PeerProfile(*place))
+        return Handover(
+            former_person=former.name if former else None,
+            is_former_active=former is not None and self.roster.standing(former) == "active",
+            keeps_key=has_file and not (former or asked.end_key),
+            own_group=None if moves or asked.drop_group else own_group or None,
+            is_device_inactive=moves and peer.state is not PeerState.ACTIVE,
+            may_be_in_use=moves and has_file,
+        )
+
+    def rows(
+        self, assignments: Sequence[api.Assignment], require_allowed: Callable[[KnownPeer], None]
+    ) -> list[Row]:
+        """`require_allowed` raises a refusal for a peer that the asker may not give away."""
         rows = []
-        for each in assignments:
+        for asked in assignments:
+            row = Row(api.AssignmentResult(device=asked.device))
             try:
-                rows.append(self._row(each))
+                peer = self._peer(asked.device)
+                person = self._person(asked.person)
+                row = Row(self._result(asked, peer, person))
+                if row.result.changes:
+                    require_allowed(peer)
+                    row = Row(row.result, self.steps(asked, peer, person))
             except (Conflict, InvalidArgument, NotFound, Permission) as error:
-                rows.append(Row(api.AssignmentResult(device=each.device, problem=_text(error))))
+                row = row.refused(error)
+            rows.append(row)
         return rows
+
+    def _peer(self, name: str) -> KnownPeer:
+        peer = require_in_cluster(self.directory, name)
+        if peer.public_key in self._keys:
+            raise Conflict("it is in the list twice")
+        self._keys.add(peer.public_key)
+        return peer
+
+    def _result(
+        self, asked: api.Assignment, peer: KnownPeer, person: Person
+    ) -> api.AssignmentResult:
+        changes = peer.identity != person.identity
+        former = self.roster.named(peer.identity).name if peer.identity else None
+        expires_at = self.roster.instant(peer.expires_ms)
+        before = api.Rights(former, peer.state.value, peer.group or None, expires_at)
+        return api.AssignmentResult(
+            device=peer.name,
+            person_id=person.id,
+            issuer=None if person.identity.is_local else person.issuer,
+            is_new_person=person.id in self._added,
+            changes=changes,
+            before=before,
+            after=before,
+            handover=self.handover(asked, peer, person) if changes else None,
+        )
 
     @cached_property
     def _known(self) -> KnownPeople:
         return self.roster.known_people(but=())
 
-    def _row(self, asked: api.Assignment) -> Row:
-        peer = require_in_cluster(self.directory, asked.device)
-        if peer.public_key in self._keys:
-            raise Conflict("it is in the list twice")
-        self._keys.add(peer.public_key)
-        person, is_new = self._person(asked.person)
-        changes = peer.identity != person.identity
-        if changes:
-            self.require_allowed(peer)
-            if self._counts[person.identity] >= rule.device_limit(person, validation.MAX_DEVICES):
-                raise refusal("no_room")
-            comparison.require_expiry(self.directory.records[peer.public_key], person, self.roster)
-            self._counts[person.identity] += 1
-            self._counts[peer.identity] -= 1
-        former = self.roster.named(peer.identity).name if peer.identity else None
-        expires_at = self.roster.instant(peer.expires_ms)
-        before = api.Rights(former, peer.state.value, peer.group or None, expires_at)
-        command = self._command(asked, peer, person) if changes else None
-        handover = None
-        if command:
-            now = self.roster.now
-            handover = handover_of(command, peer, person.name, self.directory, self.sighted, now)
-            try:
-                require_decided(asked, peer.name, handover, person, now)
-            except Conflict as error:
-                # By its handover, the caller knows that this row takes the options.
-                problem = _text(error)
-                refused = api.AssignmentResult(device=peer.name, problem=problem, handover=handover)
-                return Row(refused)
-        result = api.AssignmentResult(
-            device=peer.name,
-            person_id=person.id,
-            issuer=None if person.identity.is_local else person.issuer,
-            is_new_person=is_new,
-            changes=changes,
-            before=before,
-            after=before,
-            handover=handover,
-        )
-        steps: list[Step] = []
-        if is_new and person.name not in self._added:
-            self._added[person.name] = person
-            self._added[person.id] = person  # A refusal of a later row advises to give the id.
-            self._known.add(person)
-            steps.append(ChangePerson(person.identity, person.name))
-        return Row(result, [*steps, command] if command else [])
-
-    def _command(self, asked: api.Assignment, peer: KnownPeer, person: Person) -> AssignDevice:
-        # The device stays in the same hands if it goes from a stand-in to whom its label names.
-        is_owner = peer.owner.casefold() == person.name.casefold()
-        command = AssignDevice(
-            self.directory.service,
-            peer.public_key,
-            person.identity,
-            copies_nothing=True,
-            is_same_human=is_owner and _has_stand_in(peer, self.roster),
-            drops_group=asked.drop_group,
-        )
-        command = settling_key(command, asked, peer, self.directory)
-        return without_stale_owner(command, peer, person)
-
-    def _person(self, who: str) -> tuple[Person, bool]:
-        """Return a person, and whether they have to be added."""
+    def _person(self, who: str) -> Person:
+        """A name that nobody has adds a guest."""
         try:
-            return self.roster.find(who), False
+            return self.roster.find_holder(who)
         except NotFound:
             name = composed(who)
         if name in self._added:
-            return self._added[name], True
+            return self._added[name]
         validation.check_person(name)
         same, alike = self._known.match(name)
         if same:
@@ -143,16 +170,43 @@ class Planner:
         if alike:
             hint = "give the id of that person, or first add a namesake as a person"
             raise namesakes.is_in_doubt(name, alike, self.roster.now, hint)
-        return replace(rule.person_of(Identity.local(name), {}), name=name), True
+        guest = self.roster.new_guest(name)
+        self._added[name] = guest
+        self._added[guest.id] = guest  # A refusal of a later row advises to give the id.
+        self._known.add(guest)
+        return guest
+
+
+def _ends_key(asked: PersonAssign | api.Assignment, peer: KnownPeer) -> bool:
+    """Tell whether a device that changes hands loses its key. Raises Conflict if nobody has said.
+
+    The state refuses to keep the key of a person's device.
+    """
+    if asked.keep_key or asked.end_key:
+        return asked.end_key
+    has_file = not is_placeholder(peer.public_key)
+    if peer.identity is None and has_file:
+        raise Conflict(
+            f"somebody may have a copy of the file of {peer.name}",
+            changed=False,
+            hint="add --keep-key, if it stays in the same hands; or --end-key, and send a new file",
+        )
+    if peer.state is PeerState.ACTIVE and has_file:
+        raise Conflict(
+            f"{peer.person_name} may have a copy of the file of {peer.name}, so its key has to end",
+            changed=False,
+            hint="add --end-key, and send a new file; if two entries are one human, run nefia "
+            "person merge",
+        )
+    return peer.identity is not None
 
 
 def rights_after(
-    command: AssignDevice, after: Tunnels, roster: Roster, *, is_disabled: bool
+    command: GiveDevice, after: Tunnels, roster: Roster, *, is_disabled: bool
 ) -> api.Rights:
     """Return what is in force for a device in `after`, the rehearsal of its assignment."""
     assert command.identity is not None
-    is_key_ended = (command.service, command.placeholder_key) in after.table.records
-    place = command.service, command.placeholder_key if is_key_ended else command.public_key
+    place = command.service, command.next_key
     record = after.table.records[place]
     terms = rule.terms(record, after.profiles.of(*place), after.people.records, roster.now)
     state = PeerState.DISABLED if is_disabled else terms.state
@@ -160,56 +214,17 @@ def rights_after(
     return api.Rights(name, state.value, terms.group or None, roster.instant(terms.expires_ms))
 
 
-def without_stale_owner(
-    command: AssignDevice, peer: KnownPeer, person: Person | None
-) -> AssignDevice:
-    """Let a device that leaves its user lose its owner label, unless that names the new one."""
-    is_certain = not command.only_leavers_key or peer.state is PeerState.EXPIRED
-    ends_key = bool(command.placeholder_key) and is_certain
-    leaves_user = peer.identity != command.identity if peer.identity else ends_key
-    names_new_person = person is not None and peer.owner.casefold() == person.name.casefold()
-    is_stale = leaves_user and bool(peer.owner) and not names_new_person
-    return replace(command, drops_owner=is_stale)
-
-
-def _text(error: NefiaError) -> str:
-    # The refusals with a reason are whole sentences, and their hints are for the command line.
-    if error.message.endswith("."):
-        return error.message
-    return "; ".join(filter(None, (error.message, error.hint)))
-
-
 def suggest(peers: Iterable[KnownPeer], roster: Roster) -> api.Suggestions:
-    """Pair each peer that needs a person with its owner label. It is for somebody to check."""
+    """Pair each machine with its owner label, if it has one. It is for somebody to check."""
     spellings: defaultdict[str, set[str]] = defaultdict(set)
     for person in roster.everybody:
         spellings[person.name.casefold()].add(person.name)
     found = []
     for peer in peers:
-        if _needs_person(peer, roster):
+        if not (peer.identity or peer.source == FILE or peer.state is PeerState.REMOVED):
             known = spellings[peer.owner.casefold()]
             if not known:
                 known.add(peer.owner)
             found.append(api.Suggestion(peer.name, min(known) if len(known) == 1 else peer.owner))
     found.sort(key=lambda each: (not each.person, each.person.casefold(), each.device))
     return api.Suggestions(found[: api.MAX_ASSIGNMENTS], len(found))
-
-
-def _needs_person(peer: KnownPeer, roster: Roster) -> bool:
-    if peer.source == FILE or peer.state is PeerState.REMOVED:
-        return False
-    if peer.identity is None:
-        return True
-    if not _has_stand_in(peer, roster):
-        return False
-    guest = roster.named(peer.identity)
-    return peer.owner.casefold() not in ("", guest.name.casefold())
-
-
-def _has_stand_in(peer: KnownPeer, roster: Roster) -> bool:
-    """Tell whether a device belongs to a guest about whom nothing was ever decided.
-
-    Up to 0.10.0, an invitation without a person made such a guest for each device.
-    """
-    who = peer.identity
-    return who is not None and who.is_local and (who.issuer, who.subject) not in roster.records

@@ -1,9 +1,8 @@
 """Compares what a person's new device gets with what their other devices have.
 
-A contractor's laptop is in a narrow group and expires in a month. Both were set on the laptop, not
-on the person, so her phone would have neither limit. An invitation for it is therefore refused
-unless it says what the phone gets. An assigned phone needs an expiry first, and she cannot add one
-herself.
+A contractor's laptop expires in a month. That was set on the laptop, not on the person, so her
+phone would have no end. An invitation for it is therefore refused unless it says when the phone
+ends. An assigned phone needs an expiry first, and she cannot add one herself.
 """
 
 from collections.abc import Iterator
@@ -11,11 +10,10 @@ from collections.abc import Iterator
 from attrs import frozen
 
 from nefia.api.hub.access import ANY, Rule, described
-from nefia.api.hub.people import LOST
 from nefia.base.errors import Conflict
 from nefia.base.text import listed
 from nefia.hub.people.listing import Roster
-from nefia.state.records import Grant, GrantKind, PeerProfile, Person, TunnelAccess, TunnelPeer
+from nefia.state.records import Grant, PeerProfile, Person, TunnelAccess, TunnelPeer
 from nefia.state.tunnels import rule
 from nefia.state.tunnels.peers import Tunnels
 from nefia.state.tunnels.people import People
@@ -30,19 +28,12 @@ class _Device:
 
 
 def group_of(invitation: Grant, tunnels: Tunnels) -> str:
-    """Return the group that an invited device would have now.
-
-    The claimed group is the one that follows from the claims of the OpenID provider.
-    """
-    person = tunnels.person(invitation.holder)
-    if group := person.group or invitation.group or person.claimed_group:
-        return group
-    whose = invitation.service, invitation.holder
-    return LOST if tunnels.needs_group(*whose) or tunnels.had_narrower_group(*whose) else ""
+    """Return the group that an invited device would have now."""
+    return rule.invited_group(invitation, tunnels.person(invitation.holder))
 
 
 def require_stated_terms(invitation: Grant, person: Person, tunnels: Tunnels, now: int) -> None:
-    """Raise Conflict if the new device would escape a limit of all the others by mere omission.
+    """Raise Conflict if the new device would outlast all the others by mere omission.
 
     `person` is as the request leaves them.
     """
@@ -56,15 +47,6 @@ def require_stated_terms(invitation: Grant, person: Person, tunnels: Tunnels, no
             f"{whose} have an expiry, which would not bind {invitation.name}",
             hint="say when it ends, such as with --expires 30d or --expires never",
             reason="needs_expiry",
-        )
-    has_group = person.group or group_of(invitation, tunnels)
-    access = tunnels.access.table.records.get(invitation.service)
-    if access and not has_group and not any(covers(access, each.group, "") for each in others):
-        groups = sorted({each.group for each in others} - {LOST})
-        raise Conflict(
-            f"without a group, {invitation.name} may reach more than {whose}",
-            hint=f"give it one with --group {groups[0] if groups else 'NAME'}",
-            reason="needs_group",
         )
 
 
@@ -116,8 +98,6 @@ def _has_own_expiry(peer: TunnelPeer, profile: PeerProfile) -> bool:
 def excesses(invitation: Grant, tunnels: Tunnels, now: int) -> Iterator[str]:
     """Yield a sentence for each way in which the new device gets more than all the others."""
     new = _invited(invitation, tunnels)
-    if new.group == LOST:
-        yield f"{new.name} needs a group, and reaches nothing until it or its person has one."
     others = _others(invitation, tunnels, now)
     if not others:
         return
@@ -143,14 +123,8 @@ def _others(invitation: Grant, tunnels: Tunnels, now: int) -> list[_Device]:
     who = invitation.holder
     people = People(tunnels)
     peers = [it for it in people.devices(who) if it.service == invitation.service]
-    invited = [
-        _invited(each, tunnels)
-        for each in people.grants(who, now)
-        if each.kind is GrantKind.INVITATION
-        and each.holder == who
-        and each.name != invitation.name
-        and not each.replaces
-    ]
+    opened = people.invitations(who, now)
+    invited = [_invited(each, tunnels) for each in opened if each.name != invitation.name]
     return [*map(device, peers), *invited]
 
 

@@ -1,6 +1,6 @@
 """Describes the steps of a change of people for the history."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from nefia.api.history import (
@@ -15,34 +15,38 @@ from nefia.api.history import (
 )
 from nefia.base.text import format_instant
 from nefia.hub.peers.known_peer import person_name
-from nefia.state.commands import AddDeviceOfPerson, AddGrant, AssignDevice, ChangePerson, Step
-from nefia.state.records import Person
-from nefia.state.tunnels.holders import guest_change
+from nefia.state.commands import AddGrant, ChangePerson, GiveDevice, Step
+from nefia.state.records import Identity, Person
 from nefia.state.tunnels.peers import Tunnels
 from nefia.state.tunnels.people import People
 
 
 def events_of(
-    steps: Iterable[Step], before: Tunnels, after: Tunnels, wall_offset_ms: int
+    steps: Sequence[Step], before: Tunnels, after: Tunnels, wall_offset_ms: int
 ) -> Iterator[Happening]:
     """Yield an event for each step that changes something."""
+    described = {each.identity for each in steps if isinstance(each, ChangePerson)}
     for step in steps:
+        who = None
         match step:
             case ChangePerson():
                 yield from _of_person(step, before, after, wall_offset_ms)
-            case AssignDevice():
+            case GiveDevice():
+                who = step.identity
                 yield from _of_assignment(step, before, after)
             case AddGrant(grant) if grant.hash not in before.grants.table.records:
+                who = grant.invitee
                 yield InvitationChanged(grant.service, grant.name, "made")
+        if who and who not in described:
+            described.add(who)
+            yield from events_of_guest(who, before, after, wall_offset_ms)
 
 
-def events_of_addition(
-    command: AddDeviceOfPerson, before: Tunnels, after: Tunnels, wall_offset_ms: int
+def events_of_guest(
+    who: Identity, before: Tunnels, after: Tunnels, wall_offset_ms: int
 ) -> Iterator[Happening]:
-    """Yield what the addition of a device has meant for its person."""
-    yield from _of_person(guest_change(command), before, after, wall_offset_ms)
-    addition = command.addition
-    yield DeviceAssigned(addition.service, addition.name, command.identity.id, command.name)
+    """Yield an event if a device has added this guest, or has given them their group."""
+    return _of_person(ChangePerson(who, after.person(who).name), before, after, wall_offset_ms)
 
 
 def _of_person(
@@ -85,17 +89,16 @@ def _verb(step: ChangePerson, *, is_new: bool) -> PersonVerb:
     return "added" if is_new else "changed"
 
 
-def _of_assignment(step: AssignDevice, before: Tunnels, after: Tunnels) -> Iterator[Happening]:
-    is_key_ended = (step.service, step.placeholder_key) in after.table.records
-    key = step.placeholder_key if is_key_ended else step.public_key
+def _of_assignment(step: GiveDevice, before: Tunnels, after: Tunnels) -> Iterator[Happening]:
+    key = step.next_key
     old = before.profiles.of(step.service, step.public_key)
     new = after.profiles.of(step.service, key)
     if new == old:
         return
     ended = []
-    if step.drops_group:
+    if old.group and (step.drops_group or old.identity not in (None, new.identity)):
         ended.append("own group")
-    if is_key_ended:
+    if step.placeholder_key:
         ended.append("key")
     former = ""
     if old.identity and old.identity != new.identity:

@@ -3,7 +3,7 @@
 `state.tunnels.holders` has the rules that follow from the replicated state.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
@@ -14,6 +14,7 @@ from nefia.base.text import listed
 from nefia.config import ServiceConfig
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.tunnel.peer_names import composed
+from nefia.hub.peers import claims
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.people import comparison, namesakes
 from nefia.hub.people.listing import Roster
@@ -23,29 +24,45 @@ from nefia.state.tunnels import rule, validation
 
 
 def holder_of(asked: TunnelAdd | TunnelInvite, roster: Roster) -> Person:
-    """Return the request's `person`, or the guest that its `owner` is or makes. Use a thread.
+    """Return the request's `person`, or the guest that its `owner` is or makes. Use a thread."""
+    if asked.person:
+        return roster.find_holder(asked.person)
+    return guest_for(asked.owner, roster, is_namesake=asked.is_namesake)
+
+
+def guest_for(owner: str, roster: Roster, *, is_namesake: bool) -> Person:
+    """Return the guest with exactly this subject, who may be new. Use a thread.
 
     Staff choose their own names, so an owner never stands for one of them.
     """
-    if asked.person:
-        return roster.find(asked.person)
-    subject = composed(asked.owner)
+    subject = composed(owner)
     validation.check_person(subject)
-    identity = Identity.local(subject)
-    if guest := roster.with_identity(identity):
-        roster.find(subject)  # It refuses a name that somebody else has too.
+    if guest := roster.with_identity(Identity.local(subject)):
+        roster.find_holder(subject)  # It refuses a name that somebody else has too.
         return guest
     same, alike = roster.known_people(but=()).match(subject)
     if same:
-        hint = f"for a device of theirs, give --person {same.id} instead of --owner"
+        hint = f"for a device of theirs, give their id {same.id} as the person, and no --owner"
         raise namesakes.is_known(subject, same, roster.now, hint)
-    if alike and not asked.is_namesake:
+    if alike and not is_namesake:
         hint = (
-            f"if so, give --person and their id, as in --person {alike[0].id}, instead of --owner; "
+            f"if so, give their id as the person, as in --person {alike[0].id}, and no --owner; "
             "if it is somebody else, add --namesake"
         )
         raise namesakes.is_in_doubt(subject, alike, roster.now, hint)
-    return Person(identity.issuer, subject, subject)
+    return roster.new_guest(subject)
+
+
+def require_group(person: Person, services: Iterable[ServiceConfig]) -> None:
+    """Refuse a device for somebody whose group the provider's claims have yet to decide."""
+    has_group = person.group or person.claimed_group
+    if claims.decide_groups(services) and not (has_group or person.identity.is_local):
+        raise Conflict(
+            f"{person.name} has no group yet, and the provider's claims are to decide it",
+            changed=False,
+            hint=f"have them sign in once, or run nefia person set {person.id} --group NAME",
+            reason="needs_group",
+        )
 
 
 def as_update(asked: TunnelAdd, peer: KnownPeer, roster: Roster) -> TunnelAdd:
@@ -63,23 +80,18 @@ def as_update(asked: TunnelAdd, peer: KnownPeer, roster: Roster) -> TunnelAdd:
             hint=f"to hand it on, run nefia person assign WHO {peer.name}",
             reason="other_hands",
         )
+    # The first attempt has left the group out of its fingerprint, so a retry must do so too.
     is_persons_group = asked.group == (person.group or person.claimed_group)
     return replace(asked, owner="", person="", group="" if is_persons_group else asked.group)
 
 
 def addition_for(
-    person: Person, addition: AddTunnelPeerV4, roster: Roster, services: Iterable[ServiceConfig]
+    person: Person, addition: AddTunnelPeerV4, roster: Roster, services: Sequence[ServiceConfig]
 ) -> AddDeviceOfPerson:
     """Return the command that adds the device. Raises Conflict. Use a thread."""
+    require_group(person, services)
     portal = next((each for each in services if isinstance(each, PortalConfig)), None)
     if portal and portal.openid and not person.identity.is_local:
-        if portal.openid.groups and not (person.group or person.claimed_group):
-            raise Conflict(
-                f"{person.name} has no group yet, and the provider's claims are to decide it",
-                changed=False,
-                hint=f"have them sign in once, or run nefia person set {person.id} --group NAME",
-                reason="needs_group",
-            )
         is_renewed = portal.tunnel in ("", addition.service)
         if is_renewed and person.issuer == portal.openid.issuer:
             lifetime_ms = round(portal.openid.lifetime * 1000)

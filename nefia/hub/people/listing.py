@@ -1,9 +1,8 @@
 """Lists and finds people, even if only a device, an invitation or a sign-in names them."""
 
 from bisect import bisect_right
-from collections import Counter
 from collections.abc import Container, Mapping
-from itertools import islice
+from itertools import chain, count, islice
 
 from attrs import frozen
 from msgspec.structs import replace
@@ -13,11 +12,15 @@ from nefia.base.errors import Conflict, NotFound
 from nefia.base.text import format_instant, listed
 from nefia.config.tunnel.peer_names import composed
 from nefia.hub.hubs import Hubs
+from nefia.hub.peers.lost_keys import is_placeholder
 from nefia.hub.peers.people_index import PeopleIndex, cursor_of
 from nefia.hub.people.namesakes import KnownPeople
 from nefia.hub.search import Search
-from nefia.state.records import Identity, PeerProfile, Person
+from nefia.state.records import Identity, PeerProfile, PeerState, Person
 from nefia.state.tunnels import rule
+
+MAX_NUMBERED_CHARACTERS = 200
+"""A subject is cut to this, so that a namesake's number fits behind it."""
 
 
 @frozen
@@ -43,17 +46,24 @@ class Roster:
 
     def find(self, who: str) -> Person:
         """An id comes first, since people choose their names. Raises NotFound and Conflict."""
-        index = self.index
-        called = {*index.by_name.get(composed(who), ()), *index.by_subject.get(who, ())}
+        called = self._called(who)
         listed_ones = [each for each in called if self.standing(each) != "deleted"]
-        found = index.by_id.get(who) or listed_ones or [*called]
-        if not found:
-            hint = "see nefia person list, or run nefia person add"
-            raise NotFound(f"there is no person {who}", hint=hint, reason="no_such_person")
-        if len(found) > 1:
-            hint = f"give one of their ids: {listed(sorted(each.id for each in found))}"
-            raise Conflict(f"{len(found)} people are called {who}", hint=hint, reason="namesakes")
-        return found[0]
+        return _only(self.index.by_id.get(who) or listed_ones or [*called], who)
+
+    def find_holder(self, who: str) -> Person:
+        """Like `find`, for somebody who is to get a device. A deleted namesake counts too."""
+        return _only(self.index.by_id.get(who) or [*self._called(who)], who)
+
+    def _called(self, who: str) -> set[Person]:
+        index = self.index
+        return {*index.by_name.get(composed(who), ()), *index.by_subject.get(who, ())}
+
+    def new_guest(self, subject: str, name: str = "") -> Person:
+        """Return a guest who shares nothing with a known person, even if they share the name."""
+        numbered = (f"{subject[:MAX_NUMBERED_CHARACTERS]} ({number})" for number in count(2))
+        identities = map(Identity.local, chain([subject], numbered))
+        free = next(each for each in identities if not self.with_identity(each))
+        return Person(free.issuer, free.subject, name or subject)
 
     def named(self, who: Identity) -> Person:
         """Return a person with a name to show, even if they have no record."""
@@ -91,21 +101,27 @@ class Roster:
         shown = [self.shown(each, counts[each.identity]) for each in page]
         return api.PersonPage(shown, cursor_of(page[-1]) if len(found) > len(page) else None)
 
-    def device_counts(self) -> Counter[Identity | None]:
-        """Return a copy, which the caller may change."""
-        return self.index.device_counts.copy()
+    def labelled(self, disabled: Container[str]) -> list[str]:
+        """Return the working devices whose owner is only a label, from an older release.
 
-    def with_same_owner(self, person: Person) -> list[str]:
-        """Return the peers whose free-text `owner` suggests this person, but are not theirs."""
-        who = person.identity
-        # Removed devices count, since the list matters most after a removal.
-        labels = set(self.index.owner_labels.get(who, ()))
-        labels.add(person.name)
-        if who.is_local:
-            labels.add(who.subject)
-        folded = {each.casefold() for each in labels if each}
-        alike = (pair for label in folded for pair in self.index.by_owner.get(label, ()))
-        return sorted(peer.name for peer, profile in alike if profile.identity != who)
+        Any of them may be a leaver's. No name tells, since a label may be a nickname.
+        """
+        names = []
+        for place, profile in self.profiles.items():
+            peer = self.index.peers[place]
+            works = rule.terms(peer, profile, self.records, self.now).state is PeerState.ACTIVE
+            is_barred = peer.public_key in disabled or is_placeholder(peer.public_key)
+            if works and not is_barred and self._is_only_labelled(profile):
+                names.append(peer.name)
+        return sorted(names)
+
+    def _is_only_labelled(self, profile: PeerProfile) -> bool:
+        who = profile.identity
+        if who is None:
+            return bool(profile.owner)
+        # Up to 0.10.0, an invitation with only a label made a guest for that one device.
+        has_stand_in = who.is_local and (who.issuer, who.subject) not in self.records
+        return has_stand_in and profile.owner not in ("", who.subject)
 
     def admitted_by(self, who: Identity) -> list[str]:
         admitted = self.index.by_admitter.get(who, ())
@@ -128,6 +144,16 @@ class Roster:
 
     def instant(self, expires_ms: int) -> str | None:
         return format_instant(expires_ms + self.wall_offset_ms) if expires_ms else None
+
+
+def _only(found: list[Person], who: str) -> Person:
+    if not found:
+        hint = "see nefia person list, or run nefia person add"
+        raise NotFound(f"there is no person {who}", hint=hint, reason="no_such_person")
+    if len(found) > 1:
+        hint = f"give one of their ids: {listed(sorted(each.id for each in found))}"
+        raise Conflict(f"{len(found)} people are called {who}", hint=hint, reason="namesakes")
+    return found[0]
 
 
 def _standing(person: Person, devices: int, now: int) -> api.Standing:

@@ -3,7 +3,8 @@
 One human must not get two identities, since a suspension ends the access of only one. But two
 humans must not get one identity either, since they would share its group. So a new guest is either
 certainly a known person, or *alike* some people and in doubt, or new. Everything that can add a
-guest asks `KnownPeople.match`, for its preview and for its change.
+guest asks `KnownPeople.match`, which is the only comparison of names. It never decides access: an
+administrator can answer that the guest is a *namesake*, who then gets a subject of their own.
 """
 
 import re
@@ -11,7 +12,6 @@ import unicodedata
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator
 from functools import lru_cache
-from itertools import product
 from typing import NamedTuple
 
 from nefia.base.errors import Conflict
@@ -135,74 +135,6 @@ def _personal_words(text: str) -> list[str]:
     return [each for each in _own_words(text) if not _IMPERSONAL.fullmatch(each)]
 
 
-def may_be_one(label: str, other: str) -> bool:
-    """Return whether two names, addresses or owner labels may stand for one human.
-
-    One must have all words of the other: Fred, Fred's phone and fred.lang@example.com may be Fred
-    Lang. Fred Roe may not, and neither may Visitor 1 be Visitor 2.
-    """
-    return any(_may_be_one(*pair) for pair in product(_forms(label), _forms(other)))
-
-
-def _may_be_one(label: str, other: str) -> bool:
-    if _spelling(label) == _spelling(other):
-        return True
-    if _ADDRESS.fullmatch(label) and _ADDRESS.fullmatch(other):
-        return False
-    fewer, more = sorted((_telling_words(label), _telling_words(other)), key=len)
-    return bool(fewer) and fewer <= more
-
-
-def is_one_name(label: str, name: str) -> bool:
-    """Return whether a label has a name's words and no others, as ann-roes-phone has Ann Roe's.
-
-    Ann may be another Ann, and "Ann Roe, Bob Lang" names two people.
-    """
-    of_label, of_name = ({*map(_telling_words, _forms(each))} for each in (label, name))
-    return _spelling(label) == _spelling(name) or any(of_label & of_name)
-
-
-@lru_cache(maxsize=1024)
-def _telling_words(text: str) -> frozenset[str]:
-    """Numbers and initials tell people apart, but alone they name nobody."""
-    personal = _personal_words(text)
-    if not personal:
-        return frozenset()
-    marks = [each for each in _own_words(text) if each.isdigit() or len(each) == 1]
-    return frozenset([*map(_stem, personal), *marks])
-
-
-def may_abridge(label: str, name: str) -> bool:
-    """Return whether a label may be a login made from a name, as ynix is from Yara Nix."""
-    return not _logins_of(name).isdisjoint(_logins_in(label))
-
-
-@lru_cache(maxsize=1024)
-def _logins_of(name: str) -> frozenset[str]:
-    return frozenset(login for form in _forms(name) for login in _joined_names(form))
-
-
-def _joined_names(name: str) -> list[str]:
-    in_order = re.split(r"[\s._]+", _spelling(name).partition("@")[0])
-    words = [word for each in in_order for word in _personal_words(each)]
-    if len(words) < 2:
-        return []
-    first, last = words[0], words[-1]
-    return [first + last, last + first, first[0] + last]
-
-
-@lru_cache(maxsize=1024)
-def _logins_in(label: str) -> frozenset[str]:
-    """An initial may stand apart, as in Y. Nix."""
-    words = [word for form in _forms(label) for word in _own_words(form)]
-    initials = [each for each in words if len(each) == 1]
-    return frozenset([*words, *(initial + word for initial in initials for word in words)])
-
-
-def _stem(word: str) -> str:
-    return word.removesuffix("s")
-
-
 def described(person: Person, now: int) -> str:
     """Return enough for an administrator to recognize the person."""
     facts = [person.id]
@@ -222,7 +154,7 @@ def is_known(name: str, person: Person, now: int, hint: str = "") -> Conflict:
         hint = f"nefia person resume {person.id} admits them again"
     elif rule.standing(person, now) != "active":
         hint = f"see nefia person show {person.id}"
-    hints = filter(None, (hint, "for somebody else, choose another name"))
+    hints = filter(None, (hint, "for somebody else, run nefia person add NAME --namesake"))
     message = f"{name} is known already as {described(person, now)}"
     return Conflict(message, changed=False, hint="; ".join(hints), reason="known_person")
 

@@ -7,6 +7,7 @@ a deadline. A device can also have a *lifetime*: it expires unless its person's 
 """
 
 from nefia.base.errors import InvalidArgument
+from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.state import limits
 from nefia.state.commands.command import Command
 from nefia.state.records import DeviceLifetime, Identity
@@ -107,8 +108,12 @@ class MovePerson(Command, frozen=True, tag=173):
     def check(self) -> None:
         _check_people((self.old, self.new))
         validation.check_person(self.name)
-        if self.old == self.new or self.old.is_local or self.new.is_local:
-            raise InvalidArgument("a move needs two different identities, both at a provider")
+        if self.old == self.new or (self.new.is_local and not self.old.is_local):
+            raise InvalidArgument("a move needs two different identities, and makes nobody a guest")
+
+    @property
+    def needed_level(self) -> int:
+        return TRIALS_LEVEL if self.old.is_local else super().needed_level
 
     @property
     def weight(self) -> int:

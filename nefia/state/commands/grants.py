@@ -29,6 +29,8 @@ class AddGrant(Command, frozen=True, tag=90):
     valid_ms: int
     by: str = ""
     """The hash of the sign-in that asks, or of the link that this uses up."""
+    has_one_holder: Annotated[bool, Since(12)] = False
+    """The invitation's group is asked for its person, and not stored (`tunnels.holders`)."""
 
     def check(self) -> None:
         self.grant.check()

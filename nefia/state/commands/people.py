@@ -40,6 +40,8 @@ class ChangePerson(Command, frozen=True, tag=100):
     new_name: Annotated[str, Since(11)] = ""
     deletes: Annotated[bool, Since(11)] = False
     """Take a person without devices off the list. See `state.tunnels.people.deleted`."""
+    drops_own_groups: Annotated[bool, Since(12)] = False
+    """With a `group`, the person's devices and invitations lose the groups of their own."""
 
     def check(self) -> None:
         self.identity.check()
@@ -101,8 +103,47 @@ class AddDeviceOfPerson(Command, frozen=True, tag=115):
         return replace(self.addition, group="").content()
 
 
+class GiveDevice(Command, frozen=True, tag=116):
+    """Give a peer to a person, or make it a machine. `state.tunnels.holders` has the rules."""
+
+    action = "give_device"
+    level = 12
+
+    service: str
+    public_key: str
+    identity: Identity | None
+    by: str = ""
+    drops_group: bool = False
+    """If True, the device's own group is deleted, instead of being asked for its new person."""
+    placeholder_key: str = ""
+    """If set, `public_key` is revoked, and the device gets this key, which nobody can use."""
+    sealed_key: bytes = b""
+    """The device's preshared key, sealed for `placeholder_key`."""
+
+    def check(self) -> None:
+        not_empty("service", self.service)
+        validation.check_public_key(self.public_key)
+        if self.identity:
+            self.identity.check()
+        printable("by", self.by)
+        if rotation := self.rotation:
+            rotation.check()
+
+    @property
+    def rotation(self) -> RotateTunnelKey | None:
+        """The part of the command that ends the device's key, if it has one."""
+        if not self.placeholder_key:
+            return None
+        return RotateTunnelKey(self.service, self.placeholder_key, self.public_key, self.sealed_key)
+
+    @property
+    def next_key(self) -> str:
+        """The key that the device has afterwards."""
+        return self.placeholder_key or self.public_key
+
+
 class AssignDevice(Command, frozen=True, tag=102):
-    """Give a peer to a person, or to nobody."""
+    """`GiveDevice` as it was below feature level 12 (`migrations.assignments`)."""
 
     action = "assign_device"
     level = 5

@@ -7,11 +7,11 @@ from nefia.state.commands.approvals import MovePerson
 from nefia.state.commands.cluster import RecordEvent
 from nefia.state.commands.command import Command
 from nefia.state.commands.grants import AddGrant, ChangePeerByGrant
-from nefia.state.commands.people import AssignDevice, ChangePerson, VouchForPerson
+from nefia.state.commands.people import AssignDevice, ChangePerson, GiveDevice, VouchForPerson
 from nefia.state.commands.tunnels import AddTunnelPeerV4, SetAccess
 from nefia.state.validation import between, printable
 
-Step: TypeAlias = ChangePerson | AssignDevice | AddGrant
+Step: TypeAlias = ChangePerson | AssignDevice | AddGrant | GiveDevice
 ChangeOfAccess: TypeAlias = (
     AddTunnelPeerV4 | ChangePeerByGrant | MovePerson | SetAccess | VouchForPerson
 )
@@ -48,6 +48,10 @@ class ChangeTogether(Command, frozen=True, tag=103):
             each.check()
 
     @property
+    def needed_level(self) -> int:
+        return max([super().needed_level, *(each.needed_level for each in self.steps)])
+
+    @property
     def weight(self) -> int:
         heaviest = max([each.weight for each in self.steps], default=0)
         return heaviest + 2 * len(self.steps) + len(self.events)
@@ -72,6 +76,10 @@ class ChangeWithHistory(Command, frozen=True, tag=105):
         between("events", len(self.events), 0, limits.MAX_EVENTS)
         for each in (*self.changes, *self.events):
             each.check()
+
+    @property
+    def needed_level(self) -> int:
+        return max([super().needed_level, *(each.needed_level for each in self.changes)])
 
     @property
     def weight(self) -> int:

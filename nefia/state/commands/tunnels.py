@@ -198,7 +198,7 @@ class AddTunnelPeerV4(AddTunnelPeer, frozen=True, tag=70):
 
     level = 4
     may_differ = AddTunnelPeer.may_differ | {
-        *("default_lifetime_ms", "reusable", "renames", "copies_nothing"),
+        *("default_lifetime_ms", "reusable", "renames", "copies_nothing", "has_one_holder"),
         *("owner", "group", "client", "unset"),  # See `content`.
     }
 
@@ -218,6 +218,8 @@ class AddTunnelPeerV4(AddTunnelPeer, frozen=True, tag=70):
     unsetting the device's group is as if it had never been set."""
     renews: Annotated[bool, Since(6)] = False
     """If True, sign-ins renew the peer again. It gets `default_lifetime_ms`, if that is set."""
+    has_one_holder: Annotated[bool, Since(12)] = False
+    """If True, a person's device gets no group of its own (`tunnels.holders`)."""
 
     def check(self) -> None:
         AddTunnelPeer.check(self)
@@ -445,7 +447,7 @@ class SetAccess(Command, frozen=True, tag=83):
 
 
 class RecordClaimMapping(Command, frozen=True, tag=104):
-    """Store the `ClaimMapping`. It changes no device."""
+    """Store the `ClaimMapping`, as only leaders of 0.10.0 do. It changes no device."""
 
     action = "record_claim_mapping"
     level = 11

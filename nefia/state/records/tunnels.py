@@ -353,8 +353,8 @@ class PolicyBase(TunnelRecord, frozen=True):
 class ClaimMapping(TunnelRecord, frozen=True):
     """The tunnels whose portal gives groups by the provider's claims, as a leader saw them last.
 
-    The first leader at feature level 11 stores it, even if there is no such tunnel. From then on,
-    no device comes to get the default by an oversight (`state.tunnels.ungrouped`).
+    A leader of 0.10.0 stores it, even if there is no such tunnel, and the first entry at feature
+    level 12 deletes it. In between, the rules of `migrations.lost_defaults` apply.
     """
 
     stored = Stored("claim_mapping", type_byte=21, level=11, key=(), restore=Restore.KEEP)

@@ -93,6 +93,10 @@ class Grants:
         """Return a tunnel's open invitations, in no order."""
         return [each for each in self._in(GrantKind.INVITATION, now) if each.service == service]
 
+    def invitations_to_add(self, now: int) -> list[Grant]:
+        """Return the open invitations of all tunnels but the links for a new file, in no order."""
+        return [each for each in self._in(GrantKind.INVITATION, now) if not each.replaces]
+
     def sign_ins(self, now: int, who: str = "") -> list[Grant]:
         """Return the sign-ins and links with this id, person or name, or all, in no order."""
         pools = GrantKind.LINK, GrantKind.SIGN_IN, _OPENID_POOL

@@ -1,8 +1,7 @@
-"""What becomes of a device's group when the device changes hands or gets a routed network.
+"""Reads and ends the groups that a person's device has of its own, from before feature level 12.
 
-A profile stores only the group that an administrator gave the device. The group of its person or of
-the claims is never copied. When the device loses such a source, the profile records just that fact,
-which keeps it from the tunnel's default (`rule.terms`).
+When such a device loses its group, the profile records just that fact, which keeps it from the
+tunnel's default (`rule.terms`).
 
 Below feature level 6, commands copied the group in force into the profile. Those copies stay until
 the device's group, person or routing changes.
@@ -10,7 +9,7 @@ the device's group, person or routing changes.
 
 from msgspec.structs import replace
 
-from nefia.state.records import Identity, PeerProfile, TunnelPeer
+from nefia.state.records import PeerProfile, TunnelPeer
 from nefia.state.tunnels import rule
 
 
@@ -44,24 +43,6 @@ def without_copy(peer: TunnelPeer, profile: PeerProfile, people: rule.PersonReco
     return replace(profile, group="", has_lost_group=profile.has_lost_group or not is_replaced)
 
 
-def handed_over(
-    peer: TunnelPeer, profile: PeerProfile, to: Identity | None, people: rule.PersonRecords
-) -> PeerProfile:
-    """Return the profile of a device that goes to another person, or to nobody."""
-    profile = without_copy(peer, profile, people)
-    former = rule.person_of(profile.identity, people) if profile.identity else None
-    had_source = bool(former and (former.group or rule.claimed_group(peer, former)))
-    # An expiry that a sign-in gave stays renewable, now by the new person's sign-ins.
-    has_own_expiry = profile.is_expiry_fixed if former else bool(peer.expires_ms)
-    return replace(
-        profile,
-        identity=to,
-        is_group_fixed=bool(to and profile.group),
-        is_expiry_fixed=bool(to and has_own_expiry),
-        has_lost_group=profile.has_lost_group or had_source,
-    )
-
-
 def without_own_group(profile: PeerProfile) -> PeerProfile:
     """Return the profile of a device that reaches nothing, unless its person gives it a group."""
     return replace(profile, group="", is_group_fixed=False, has_lost_group=True)
@@ -79,19 +60,6 @@ def rerouted(
 
 
 # As log entries below feature level 6 apply.
-
-
-def handed_over_with_copy(
-    peer: TunnelPeer, profile: PeerProfile, to: Identity | None, people: rule.PersonRecords
-) -> PeerProfile:
-    terms = rule.terms(peer, replace(profile, has_lost_group=False), people, now=0)
-    return replace(
-        profile,
-        identity=to,
-        group=terms.group,
-        is_group_fixed=bool(to and terms.group and terms.group_from == "device"),
-        is_expiry_fixed=bool(to and peer.expires_ms),
-    )
 
 
 def rerouted_with_copy(

@@ -1,4 +1,4 @@
-"""Moves a person to another OpenID issuer or subject, with their devices and restrictions.
+"""Moves a person to another identity, with their devices and restrictions.
 
 When a company changes its provider, everybody gets a new identity. A person may have signed in
 under the new identity before the move, so the move merges the `old` record with the record that is
@@ -6,19 +6,34 @@ already `there`.
 
 The former identity stays behind as suspended. Otherwise going back to the former provider would
 admit somebody whom an administrator has suspended under the new identity.
+
+A guest moves when one human has two entries. Their former entry is forgotten.
 """
 
 from msgspec.structs import replace
 
+from nefia.base.text import listed
+from nefia.migrations.lost_defaults import keeping_from_default
 from nefia.state.commands import ChangePerson, MovePerson
-from nefia.state.records import Identity, Outcome, Person, Refusal, TimeOutcome
+from nefia.state.records import (
+    MAX_FORMER_NAMES,
+    Denial,
+    Identity,
+    Outcome,
+    Person,
+    Refusal,
+    TimeOutcome,
+)
+from nefia.state.tunnels.holders import groups_in_force
 from nefia.state.tunnels.peers import Tunnels
 from nefia.state.tunnels.people import People
-from nefia.state.tunnels.rule import earlier
+from nefia.state.tunnels.rule import earlier, is_routed
 from nefia.state.tunnels.validation import MAX_ALL_KEYS, MAX_DEVICES
 
 
 def move_person(tunnels: Tunnels, command: MovePerson, now: int) -> Outcome:
+    if command.old.is_local:
+        return _merge_guest(tunnels, command, now)
     old = tunnels.person(command.old)
     old = replace(old, name=old.name or command.name)
     there = tunnels.person(command.new)
@@ -27,7 +42,7 @@ def move_person(tunnels: Tunnels, command: MovePerson, now: int) -> Outcome:
     if refusal := _objection(tunnels, old, there):
         return refusal
     new = merged(old, there)
-    with tunnels.keeping_from_default(command.old, command.new):
+    with keeping_from_default(tunnels, command.old, command.new):
         tunnels.put_person(new)
         tunnels.put_person(replace(old, is_suspended=True, has_moved=True))
         _move_devices(tunnels, command)
@@ -36,6 +51,64 @@ def move_person(tunnels: Tunnels, command: MovePerson, now: int) -> Outcome:
     if new.is_suspended:  # The person may have signed in under the new identity already.
         People(tunnels).change(ChangePerson(command.new, new.name, is_suspended=True), now)
     return TimeOutcome()
+
+
+def _merge_guest(tunnels: Tunnels, command: MovePerson, now: int) -> Outcome:
+    """Every device keeps its key and its group. The guest's names become former names."""
+    guest = tunnels.person(command.old)
+    guest = replace(guest, name=guest.name or guest.subject)
+    there = tunnels.person(command.new)
+    there = replace(there, name=there.name or there.subject)
+    names = (*guest.former_names, guest.subject, guest.name, *there.former_names)
+    former_names = tuple([each for each in dict.fromkeys(names) if each != there.name])
+    if len(former_names) > MAX_FORMER_NAMES:
+        return Denial("often_renamed")
+    if refusal := _objection_to_merge(tunnels, guest, there, now) or _objection(
+        tunnels, guest, there
+    ):
+        return refusal
+    new = replace(
+        merged(guest, there),
+        # Somebody who has the guest's group by their claims goes on following the claims.
+        group=there.group if there.claimed_group else there.group or guest.group,
+        former_names=former_names,
+        is_deleted=there.is_deleted and there.is_suspended,
+    )
+    tunnels.put_person(new)
+    tunnels.put_person(Person(guest.issuer, guest.subject, guest.subject, is_deleted=True))
+    _move_devices(tunnels, command)
+    people = People(tunnels)
+    for invitation in people.invitations(command.old, now):
+        tunnels.grants.replace(replace(invitation, invitee=command.new))
+    _move_grants(tunnels, command)
+    people.end_grants(command.old, now)  # An administrator's links and passkeys go by the name.
+    tunnels.connection_log.move_person(command.old, command.new)
+    if new.is_suspended:
+        people.end_grants(command.new, now)
+    return TimeOutcome()
+
+
+def _objection_to_merge(tunnels: Tunnels, guest: Person, there: Person, now: int) -> Refusal | None:
+    if there.has_moved:
+        return Refusal("conflict", f"{there.name} ({there.id}) has moved already.")
+    groups = {each.group or each.claimed_group or "" for each in (guest, there)} - {""}
+    for each in (guest, there):
+        groups.update(group for _, group in groups_in_force(tunnels, each.identity, now))
+    if len(groups) > 1:
+        return Refusal(
+            "conflict",
+            f"{guest.id} and {there.id} have different groups "
+            f"({listed(sorted(each or 'none' for each in groups))}). Give both the same with "
+            "nefia person set.",
+        )
+    routers = [it.name for it in People(tunnels).devices(guest.identity) if is_routed(it)]
+    if routers and not there.identity.is_local:
+        return Refusal(
+            "conflict",
+            f"{there.name} signs in at the provider, and gets no device with routed networks. "
+            f"First make {listed(routers)} a machine, with nefia person unassign.",
+        )
+    return None
 
 
 def _objection(tunnels: Tunnels, old: Person, there: Person) -> Refusal | None:

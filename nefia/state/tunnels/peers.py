@@ -12,7 +12,6 @@ The texts of refusals are replicated with request ids, so rewording one needs a 
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
 from heapq import merge
 from itertools import pairwise
 from typing import Any
@@ -55,12 +54,12 @@ from nefia.state.records import (
     TunnelRecord,
 )
 from nefia.state.tables import KeyedTable
-from nefia.state.tunnels import group_sources, ungrouped
+from nefia.state.tunnels import group_sources
 from nefia.state.tunnels.access import Access
 from nefia.state.tunnels.connection_log import ConnectionLog, entry_for
 from nefia.state.tunnels.grants import Grants
 from nefia.state.tunnels.profiles import Profiles, changed_profile
-from nefia.state.tunnels.rule import person_of, terms
+from nefia.state.tunnels.rule import person_of
 from nefia.state.tunnels.validation import (
     MAX_ALL_KEYS,
     MAX_KEPT_ADDRESSES,
@@ -228,10 +227,8 @@ class Tunnels:
         if isinstance(command, AddTunnelPeerV4):
             profile = self._profile_after(command, former, peer)
             self.profiles.require_room(profile)
-        with self.keeping_from_default(profile.identity):
-            if isinstance(command, AddTunnelPeerV4):
-                self.profiles.put(profile)
-            self.put(peer)
+            self.profiles.put(profile)
+        self.put(peer)
         return TunnelOutcome(peer, (peer, profile) != (former, before))
 
     def _profile_after(
@@ -281,70 +278,6 @@ class Tunnels:
     def record_claim_mapping(self, command: RecordClaimMapping, _: int) -> Outcome:
         self.of(ClaimMapping).store(command.mapping)
         return TimeOutcome()
-
-    @contextmanager
-    def keeping_from_default(self, *people: Identity | None) -> Iterator[None]:
-        """Take the default from each device of these people whose group the block leaves out."""
-        before = {place for who in filter(None, people) for place in self._overlooked(who)}
-        yield
-        after = {place for who in filter(None, people) for place in self._overlooked(who)}
-        for place in sorted(after - before):
-            self.profiles.put(replace(self.profiles.of(*place), has_lost_group=True))
-
-    def _overlooked(self, who: Identity) -> Iterator[tuple[str, str]]:
-        """Yield the places of a person's devices that get the default, but should have a group."""
-        for service in self.access.table.records:
-            without_group = [key for key, group in self._groups(service, who).items() if not group]
-            if without_group and self.needs_group(service, who):
-                yield from ((service, key) for key in without_group)
-
-    def needs_group(self, service: str, who: Identity) -> bool:
-        """Tell whether the tunnel's default would open too much to a device of this person."""
-        mapping = self.of(ClaimMapping).records.get(())
-        access = self.access.table.records.get(service)
-        if mapping is None or access is None or not access.rules_of(""):
-            return False
-        if service in mapping.services and not who.is_local:
-            return True
-        return ungrouped.default_opens_more(access, self._groups(service, who).values())
-
-    def had_narrower_group(self, service: str, who: Identity) -> bool:
-        """Tell whether a person's removed device had a group that opens less than the default.
-
-        It no longer counts while another of their devices has the default.
-        """
-        access = self.access.table.records.get(service)
-        has_level_11 = () in self.of(ClaimMapping).records
-        if access is None or not has_level_11 or "" in self._groups(service, who).values():
-            return False
-        keys = [
-            it.public_key for it in self.owned_by(who) if it.is_removed and it.service == service
-        ]
-        groups = [group_sources.own_group(self.profiles.of(service, key)) or "" for key in keys]
-        return ungrouped.default_opens_more(access, groups)
-
-    def as_replacement(self, profile: PeerProfile) -> PeerProfile:
-        """Return the profile of a device that is about to come to its person.
-
-        The successor of a guest's removed laptop must not get more than the laptop had.
-        """
-        who = profile.identity
-        if who is None or not self.had_narrower_group(profile.service, who):
-            return profile
-        peer = self.table.records[profile.service, profile.public_key]
-        if terms(peer, profile, self.people.records, now=0).group:
-            return profile
-        return replace(profile, has_lost_group=True)
-
-    def _groups(self, service: str, who: Identity) -> dict[str, str]:
-        """Return the group of each device that a person has in a tunnel, by public key."""
-        groups = {}
-        for key in self.profiles.made_by(service, who):
-            peer = self.table.records.get((service, key))
-            if peer and not (peer.is_removed or peer.is_undone):
-                profile = self.profiles.of(service, key)
-                groups[key] = terms(peer, profile, self.people.records, now=0).group
-        return groups
 
     def has_active(self, service: str, name: str, now: int) -> bool:
         index = self._indexes.get(service) or _Index()

@@ -6,9 +6,9 @@ Even a deleted person keeps a record, since a sign-in could otherwise bring back
 from attrs import frozen
 from msgspec.structs import replace
 
+from nefia.migrations.lost_defaults import keeping_from_default
 from nefia.state.commands import (
     AddGrant,
-    AssignDevice,
     ChangePerson,
     RemoveTunnelPeerV4,
     VouchForPerson,
@@ -17,18 +17,16 @@ from nefia.state.records import (
     MAX_FORMER_NAMES,
     Denial,
     Grant,
-    GrantKind,
     Identity,
     Outcome,
     Passkey,
-    PeerProfile,
     Person,
     Refusal,
     TimeOutcome,
     TunnelPeer,
 )
 from nefia.state.tunnels import rule
-from nefia.state.tunnels.group_sources import handed_over, handed_over_with_copy, without_own_group
+from nefia.state.tunnels.group_sources import own_group, without_own_group
 from nefia.state.tunnels.peers import Tunnels
 from nefia.state.tunnels.validation import MAX_ALL_KEYS, MAX_DEVICES
 
@@ -63,6 +61,11 @@ class People:
         grants = self.tunnels.grants.table.records.values()
         return [each for each in grants if now < each.expires_ms and is_theirs(each)]
 
+    def invitations(self, identity: Identity, now: int) -> list[Grant]:
+        """Return the open invitations that would add a device for a person, in no order."""
+        opened = self.tunnels.grants.invitations_to_add(now)
+        return [each for each in opened if each.holder == identity]
+
     def passkeys(self, identity: Identity) -> list[Passkey]:
         return [it for it in self.tunnels.of(Passkey).records.values() if it.holder == identity]
 
@@ -94,15 +97,27 @@ class People:
         new = changed(old, command, now)
         if refusal := self._store(deleted(new, now) if command.deletes else new):
             return refusal
+        if command.drops_own_groups and command.group:
+            self.drop_own_groups(command.identity, now)
         if command.is_suspended:
-            self._end_grants(command.identity, now)
+            self.end_grants(command.identity, now)
         if command.deletes:
-            self._end_grants(command.identity, now)
+            self.end_grants(command.identity, now)
         if command.new_name:
             self._relabel(command.identity, old.name or command.name, command.new_name)
         if command.removes_devices or command.deletes:
             self._remove_devices(command.identity, now)
         return TimeOutcome()
+
+    def drop_own_groups(self, identity: Identity, now: int) -> None:
+        """A router keeps its own group, since no claims would take the place of the person's."""
+        for peer in self.devices(identity):
+            profile = self.tunnels.profiles.of(peer.service, peer.public_key)
+            if own_group(profile) and not rule.is_routed(peer):
+                self.tunnels.profiles.put(without_own_group(profile))
+        for invitation in self.invitations(identity, now):
+            if invitation.group:
+                self.tunnels.grants.replace(replace(invitation, group=""))
 
     def _remove_devices(self, identity: Identity, now: int) -> None:
         """This includes those that a restore of an older release has undone."""
@@ -124,7 +139,7 @@ class People:
             if profile.owner == old_name:
                 self.tunnels.profiles.put(replace(profile, owner=new_name))
 
-    def _end_grants(self, identity: Identity, now: int) -> None:
+    def end_grants(self, identity: Identity, now: int) -> None:
         for grant in self.grants(identity, now):
             self.tunnels.grants.remove(grant.hash)
         for passkey in self.passkeys(identity):
@@ -146,66 +161,9 @@ class People:
         most = MAX_ALL_KEYS if self.devices(person.identity) else MAX_PEOPLE
         if is_new and len(known) >= most:
             return Refusal("too_large", f"The cluster knows {most} people already.")
-        with self.tunnels.keeping_from_default(person.identity):
+        with keeping_from_default(self.tunnels, person.identity):
             self.tunnels.put_person(person)
         return None
-
-    def assign(self, command: AssignDevice, now: int) -> Outcome:
-        """Give a device to a person, or to nobody.
-
-        The device keeps its own expiry, and its own group and its key unless the command ends them.
-        Without a group or an expiry of its own, it follows the new person's.
-        """
-        tunnels = self.tunnels
-        identity = command.identity
-        by = tunnels.grants.get(command.by, now, GrantKind.SIGN_IN)
-        if command.by and by is None:
-            return Denial("signed_out")
-        peer = tunnels.table.records.get((command.service, command.public_key))
-        if peer is None or peer.is_removed or peer.is_undone:
-            return Denial("no_such_peer")
-        former = tunnels.profiles.of(peer.service, peer.public_key).identity
-        changes_hands = former != identity
-        if changes_hands and identity and not self.has_room(identity):
-            return Denial("no_room")
-        rotation = command.rotation
-        is_leaver = rule.leaves_inactive(former, identity, tunnels.people.records, now)
-        is_inactive = rule.leaves_while_inactive(
-            peer, former, identity, tunnels.disabled.records, now
-        )
-        if command.only_leavers_key and not (is_leaver or is_inactive):
-            rotation = None
-        if rotation:  # It can be refused, and so comes before all changes.
-            outcome = tunnels.rotate(rotation, now)
-            if isinstance(outcome, Refusal):
-                return outcome
-            peer = tunnels.table.records[peer.service, rotation.public_key]
-        profile = tunnels.profiles.of(peer.service, peer.public_key)
-        if changes_hands:
-            profile = tunnels.as_replacement(self._in_new_hands(command, peer, profile, by))
-            tunnels.grants.end_replacement(peer.service, peer.public_key)
-        if rotation:  # Whoever has made or seen the old key is out.
-            profile = replace(profile, admitted_by=by.holder if by else None)
-        if command.drops_group:
-            profile = without_own_group(profile)
-        if command.drops_owner:
-            profile = replace(profile, owner="")
-        with tunnels.keeping_from_default(identity):
-            tunnels.profiles.put(profile)
-        return TimeOutcome()
-
-    def _in_new_hands(
-        self, command: AssignDevice, peer: TunnelPeer, old: PeerProfile, by: Grant | None
-    ) -> PeerProfile:
-        hand_over = handed_over if command.copies_nothing else handed_over_with_copy
-        new = hand_over(peer, old, command.identity, self.tunnels.people.records)
-        admitted_by = old.admitted_by
-        if admitted_by is None and not command.is_same_human:
-            if old.identity:  # The former owner may still have the device's key.
-                admitted_by = old.identity
-            elif by:
-                admitted_by = by.holder
-        return replace(new, admitted_by=admitted_by)
 
 
 def vouched(old: Person, command: VouchForPerson) -> Person:

@@ -5,7 +5,7 @@ asks these functions, so a device that is added or rotated later is bound like t
 Log entries ask them too, so a change needs a new feature level.
 """
 
-from collections.abc import Container, Mapping
+from collections.abc import Mapping
 from typing import NamedTuple, TypeAlias
 
 from nefia.api.hub.people import LOST, GroupSource, Standing
@@ -40,34 +40,6 @@ def standing(person: Person, now: int) -> Standing:
     return "refused" if person.is_refused else "active"
 
 
-def leaves_inactive(
-    former: Identity | None, to: Identity | None, people: PersonRecords, now: int
-) -> bool:
-    """Tell whether a device that goes from `former` to `to` leaves a person without access."""
-    if former is None or former == to:
-        return False
-    return standing(person_of(former, people), now) != "active"
-
-
-def leaves_while_inactive(
-    peer: TunnelPeer,
-    former: Identity | None,
-    to: Identity | None,
-    disabled: Container[str],
-    now: int,
-) -> bool:
-    """Tell whether a device that goes from `former` to `to` has itself expired or is disabled.
-
-    A disabled device of nobody does not count. An import brings those, and only an administrator
-    can enable them. An expired device would come back with its new person's next sign-in.
-    """
-    if former == to:
-        return False
-    if peer.state(now) is PeerState.EXPIRED:
-        return True
-    return former is not None and peer.public_key in disabled
-
-
 def counts(grant: Grant, people: PersonRecords, now: int) -> bool:
     """A sign-in or link needs an active holder, and an invitation an active sponsor too."""
     return all(standing(person_of(each, people), now) == "active" for each in grant.people)
@@ -79,7 +51,7 @@ def terms(peer: TunnelPeer, profile: PeerProfile | None, people: PersonRecords, 
     The device works only while both are active. Its group is the first of these:
 
     1. the group that an administrator gave the person;
-    2. the group that an administrator gave the device;
+    2. the device's own, which a person's device can have only from before feature level 12;
     3. the group for the person's claims at the provider;
     4. the group that the device's profile stores.
 
@@ -103,6 +75,11 @@ def terms(peer: TunnelPeer, profile: PeerProfile | None, people: PersonRecords, 
     if not claimed and profile.has_lost_group:
         return Terms(state, expires_ms, LOST, "device")
     return Terms(state, expires_ms, claimed, "provider")
+
+
+def invited_group(invitation: Grant, person: Person) -> str:
+    """Return the group that `terms` would give the invited device of this person."""
+    return person.group or invitation.group or person.claimed_group or ""
 
 
 def _stored_group(profile: PeerProfile) -> str:

@@ -7,7 +7,8 @@ takes its preview, its events and its answer from the result.
 
 from collections.abc import Iterable, Sequence
 
-from nefia.state.commands import AddGrant, AssignDevice, ChangePerson, Step
+from nefia.migrations import assignments
+from nefia.state.commands import AddGrant, AssignDevice, ChangePerson, GiveDevice, Step
 from nefia.state.records import (
     ClaimMapping,
     Denial,
@@ -17,6 +18,7 @@ from nefia.state.records import (
     Refusal,
     TunnelRecord,
 )
+from nefia.state.tunnels import holders
 from nefia.state.tunnels.peers import Tunnels
 from nefia.state.tunnels.people import MAX_PEOPLE, People
 from nefia.state.tunnels.validation import MAX_ALL_KEYS, MAX_KEYS
@@ -25,34 +27,39 @@ from nefia.state.tunnels.validation import MAX_ALL_KEYS, MAX_KEYS
 def take_all(tunnels: Tunnels, steps: Sequence[Step], now: int) -> Refusal | Denial | None:
     """Take the steps, or else change nothing and return why one is refused."""
     if len(steps) > 1:
-        rehearsed = rehearse(tunnels, steps, now)
+        rehearsed = holders.refusing(rehearse, tunnels, steps, now)
         if not isinstance(rehearsed, Tunnels):
             return rehearsed
-    objection = _take(tunnels, steps, now)
+    objection = holders.refusing(take, tunnels, steps, now)
     assert objection is None or len(steps) == 1, objection
     return objection
 
 
 def rehearse(tunnels: Tunnels, steps: Sequence[Step], now: int) -> Tunnels | Refusal | Denial:
-    """Return an excerpt as the steps leave it, or why one of them is refused."""
+    """Return an excerpt as the steps leave it, or why one is refused. Raises as `holders` does."""
+    trial = excerpt_for(tunnels, steps)
+    return take(trial, steps, now) or _beyond_limits(tunnels, steps, trial) or trial
+
+
+def excerpt_for(tunnels: Tunnels, steps: Sequence[Step]) -> Tunnels:
     people: set[Identity] = set()
-    places = set()
+    places: set[tuple[str, str]] = set()
     secrets = {step.by for step in steps}
     for step in steps:
         match step:
             case ChangePerson():
                 people.add(step.identity)
-            case AssignDevice():
+            case AssignDevice() | GiveDevice():
                 people.update(filter(None, [step.identity]))
-                places.add((step.service, step.public_key))
+                key = step.public_key
+                places.update((service, key) for service in tunnels.tunnels_with(key))
                 places.add((step.service, step.placeholder_key))
             case AddGrant():
                 people.update(step.grant.people)
                 places.add((step.grant.service, step.grant.replaces))
                 secrets.add(step.grant.hash)
     grants = filter(None, map(tunnels.grants.table.records.get, sorted(secrets)))
-    trial = excerpt(tunnels, people, places, grants)
-    return _take(trial, steps, now) or _beyond_limits(tunnels, steps, trial) or trial
+    return excerpt(tunnels, people, places, grants)
 
 
 def excerpt(
@@ -61,31 +68,35 @@ def excerpt(
     places: Iterable[tuple[str, str]],
     grants: Iterable[Grant] = (),
 ) -> Tunnels:
-    """Copy these people with all their devices, and the devices at `places` with their people."""
+    """Copy these people with all they have or had, and the devices at `places` with theirs."""
     named = set(people)
-    owned = {(it.service, it.public_key) for who in named for it in People(tunnels).devices(who)}
+    invitations = [it for it in tunnels.grants.invitations_to_add(now=0) if it.holder in named]
+    by_hash = {each.hash: each for each in (*grants, *invitations)}
+    owned = {(it.service, it.public_key) for who in named for it in tunnels.owned_by(who)}
     peers = [*filter(None, map(tunnels.table.records.get, sorted({*owned, *places})))]
     profiles = [tunnels.profiles.of(each.service, each.public_key) for each in peers]
     named.update(each.identity for each in profiles if each.identity)
-    records: list[TunnelRecord] = [*peers, *profiles, *grants]
+    records: list[TunnelRecord] = [*peers, *profiles, *(by_hash[it] for it in sorted(by_hash))]
     records += [tunnels.person(who) for who in named]
-    # These decide whether a device without a group gets the default.
+    # At feature level 11, these decide whether a device without a group gets the default.
     records += tunnels.access.table.records.values()
     records += tunnels.of(ClaimMapping).records.values()
     return Tunnels(records)
 
 
-def _take(tunnels: Tunnels, steps: Sequence[Step], now: int) -> Refusal | Denial | None:
-    people = People(tunnels)
+def take(tunnels: Tunnels, steps: Sequence[Step], now: int) -> Refusal | Denial | None:
+    """Take the steps until one is refused. Raises as `holders` does."""
     for step in steps:
         outcome: Outcome
         match step:
             case ChangePerson():
-                outcome = people.change(step, now)
+                outcome = People(tunnels).change(step, now)
             case AssignDevice():
-                outcome = people.assign(step, now)
+                outcome = assignments.assign(tunnels, step, now)
+            case GiveDevice():
+                outcome = holders.give_device(tunnels, step, now)
             case AddGrant():
-                outcome = people.add_grant(step, now)
+                outcome = holders.add_grant(tunnels, step, now)
         if isinstance(outcome, Refusal | Denial):
             return outcome
     return None
@@ -97,8 +108,8 @@ def _beyond_limits(
     """Check the limits of the whole state, which an excerpt is too small to reach."""
     if len(steps) == 1:  # It checks them itself, and lets a full state suspend somebody.
         return None
-    changed = {step.identity for step in steps if isinstance(step, ChangePerson)}
-    new_people = [who for who in changed if not tunnels.person(who).name]
+    stored = [each.identity for each in trial.people.records.values() if each.name]
+    new_people = [who for who in stored if not tunnels.person(who).name]
     if new_people and len(tunnels.people.records) + len(new_people) > MAX_PEOPLE:
         return Refusal("too_large", f"The cluster can know {MAX_PEOPLE} people.")
     new_keys = len([place for place in trial.table.records if place not in tunnels.table.records])

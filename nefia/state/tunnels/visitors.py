@@ -8,6 +8,8 @@ from attrs import frozen
 from msgspec.structs import replace
 
 from nefia.api.hub.portal import Reason
+from nefia.base.errors import Conflict, TooLarge
+from nefia.migrations.lost_defaults import as_replacement, keeping_from_default
 from nefia.state.commands import (
     AddPeerByGrant,
     AddTunnelPeerV4,
@@ -29,6 +31,7 @@ from nefia.state.records import (
     TunnelOutcome,
     TunnelPeer,
 )
+from nefia.state.tunnels import holders
 from nefia.state.tunnels.peers import Tunnels
 from nefia.state.tunnels.people import People
 
@@ -122,8 +125,8 @@ class Visitors:
             profile = replace(profile, identity=grant.identity)
         elif command.names_people:
             profile = _admitted(profile, grant)
-        with tunnels.keeping_from_default(profile.identity):
-            tunnels.profiles.put(tunnels.as_replacement(profile))
+        with keeping_from_default(tunnels, profile.identity):
+            tunnels.profiles.put(as_replacement(tunnels, profile))
         if is_invited:
             self._use_up(grant, key, now)
         return outcome
@@ -175,7 +178,10 @@ class Visitors:
             return Denial(reason)
         match change:
             case AddTunnelPeerV4():
-                return _explained(self.tunnels.add(change, now), "name_taken")
+                try:
+                    return _explained(holders.add_peer(self.tunnels, change, now), "name_taken")
+                except Conflict, TooLarge:
+                    return Denial("bound")
             case RotateTunnelKey():
                 outcome = self.tunnels.rotate(change, now)
                 profiles = self.tunnels.profiles

@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from nefia.migrations import assignments
 from nefia.state.records import PeerProfile, PeerState, Person
 from nefia.state.tunnels import group_sources, rule
 from tests.hub.access.portal_state import BOB, EVE, PHONE, ROUTER
@@ -84,8 +85,10 @@ def test_a_removed_device_no_longer_follows_its_person():
         (OWN_GROUP, {"group": "set"}, "own"),
     ],
 )
-def test_a_device_never_falls_to_the_default_by_changing_hands(stored, decided, group, to):
-    new = group_sources.handed_over(PHONE, profile(**stored), to, bob(**decided))
+def test_no_older_entry_lets_a_device_fall_to_the_default_by_changing_hands(
+    stored, decided, group, to
+):
+    new = assignments._handed_over(PHONE, profile(**stored), to, bob(**decided))
     assert rule.terms(PHONE, new, bob(**decided), NOW).group == group
     assert (new.identity, new.is_group_fixed) == (to, to is not None and group == "own")
 
@@ -101,8 +104,8 @@ def test_a_device_never_falls_to_the_default_by_changing_hands(stored, decided, 
 )
 def test_an_expiry_stays_renewable_only_if_a_sign_in_gave_it(stored, expires_ms, is_fixed):
     peer = replace(PHONE, expires_ms=expires_ms)
-    assert group_sources.handed_over(peer, profile(**stored), EVE, {}).is_expiry_fixed is is_fixed
-    assert not group_sources.handed_over(peer, profile(**stored), None, {}).is_expiry_fixed
+    assert assignments._handed_over(peer, profile(**stored), EVE, {}).is_expiry_fixed is is_fixed
+    assert not assignments._handed_over(peer, profile(**stored), None, {}).is_expiry_fixed
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,6 @@ its targets, and the portal must accept exactly its secrets. A step that opens t
 a device must have asked for that, and announced it. Leaders crash in the middle of steps.
 """
 
-from contextlib import contextmanager
 from itertools import count
 from math import inf
 from random import Random
@@ -21,7 +20,6 @@ from nefia.config.tunnel.wg_quick import parse_tunnel_file
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.peers.admission import admit
 from nefia.hub.peers.lost_keys import is_placeholder
-from nefia.hub.people import claim_mapping
 from nefia.node.housekeeping import MIN_ADVANCE_SECONDS
 from nefia.state.records import Identity
 from tests.hub.actions.office import (
@@ -31,7 +29,6 @@ from tests.hub.actions.office import (
     WG0,
     Office,
     Visitor,
-    leader_of,
     refused,
     secret_in,
 )
@@ -73,15 +70,13 @@ class Human:
     end: float = inf
     limit: int | None = None
     new_names: list[str] = field(factory=list)
-    had_own_group: bool = False
-    """One of their revoked keys had a group of its own."""
 
 
 @define
 class Device:
     owner: str | None
     group: str = ""
-    """The one that an administrator gave it."""
+    """Only a machine has one."""
     end: float = inf
     has_own_end: bool = False
     is_routed: bool = False
@@ -95,7 +90,6 @@ class Secret:
     visitor: Visitor
     people: tuple[str, ...]
     """Its holder, and for an invitation who has made it."""
-    group: str = ""
     is_revoked: bool = False
     name: str = ""
     """Of the invited device."""
@@ -196,17 +190,12 @@ class Company:
 
     async def take(self, step, name: str) -> None:
         """Take a step. If a device or its new holder gains payroll, the step must say so."""
-        node = leader_of(self.office)
-        await claim_mapping.record(node, self.office.tunnels_of(node))  # As the leader's next look.
         before = self.with_payroll()
         keys_before = self.keys_with_payroll()
-        overlooked = self.overlooked()
         last_event = self.events_after(0)[-1].number
         self.answers.clear()
         self.has_crashed = False
         await step(name)
-        if step not in (self.push, self.roll_back):
-            self.lose_default(self.overlooked() - overlooked)
         if step.__name__ in ASKING_FOR_NOTHING:
             assert self.keys_with_payroll() <= keys_before, f"{step.__name__} opens payroll"
         if all(each in before for each in self.with_payroll()):
@@ -311,49 +300,30 @@ class Company:
         limit = self.people[name].limit
         return len(self.devices_of(name)) < (usual if limit is None else limit)
 
-    def sources(self, device: Device) -> tuple[str, str]:
-        """Return the group that is set for its person, and the one that their claims offer it."""
-        who = self.people.get(device.owner)
-        if who is None:
-            return "", ""
-        return who.group, "" if device.is_routed else who.claimed_group
-
     def group_of(self, device: Device) -> str:
-        of_person, of_claims = self.sources(device)
-        return of_person or device.group or of_claims or ("(lost)" if device.has_lost_group else "")
+        if who := self.people.get(device.owner):
+            return who.group or who.claimed_group
+        return device.group or ("(lost)" if device.has_lost_group else "")
 
-    def overlooked(self) -> set[tuple[int, str]]:
-        """Return each device that gets the default although it needs a group, with its holder."""
-        found = set()
-        for name in self.people:
-            groups = {it.number: self.group_of(it) for it in self.devices_of(name).values()}
-            needs_claims = name in STAFF and self.openid.groups
-            if needs_claims or {*groups.values()} - {"", "(lost)"}:
-                found |= {(number, name) for number, group in groups.items() if not group}
-        return found
+    def links_of(self, name: str) -> list[Secret]:
+        return [it for it in self.open_links if it.people[0] == name and not it.is_revoked]
 
-    def lose_default(self, overlooked: set[tuple[int, str]]) -> None:
-        for device in self.devices.values():
-            device.has_lost_group |= (device.number, device.owner) in overlooked
+    def may_ask_group(self, name: str, group: str, others: list[Device]) -> bool:
+        """Tell whether a device of this person may be given a group, beside their other devices."""
+        has = self.people[name].group or self.people[name].claimed_group
+        if has or not group:
+            return group in ("", has)
+        return name not in STAFF and not others and not self.links_of(name)
 
-    def arrive(self, device: Device) -> None:
-        """Give no default to the successor of a device that had a group."""
-        if device.owner and self.people[device.owner].had_own_group and not self.group_of(device):
-            others = [it for it in self.devices_of(device.owner).values() if it is not device]
-            device.has_lost_group = all(map(self.group_of, others))
+    def may_get_device(self, name: str, group: str) -> bool:
+        who = self.people[name]
+        if name in STAFF and self.openid.groups and not (who.group or who.claimed_group):
+            return False
+        return self.may_ask_group(name, group, [*self.devices_of(name).values()])
 
-    def set_routed(self, device: Device, *, is_routed: bool) -> None:
-        device.has_lost_group |= is_routed and bool(self.sources(device)[1])
-        device.is_routed = is_routed
-
-    def is_bound(self, name: str | None, group: str) -> bool:
-        return bool(name and group) and self.people[name].group not in ("", group)
-
-    def covers(self, group: str, other: str) -> bool:
-        """Tell whether a group has each rule of another. The default opens everything."""
-        if not group or not other:
-            return not group
-        return all((group, to) in self.rules for each, to in self.rules if each == other)
+    def give_group(self, name: str, group: str) -> None:
+        if name not in STAFF:
+            self.people[name].group = self.people[name].group or group
 
     def has_own_last_day(self, device: Device) -> bool:
         return device.has_own_end and device.end < inf
@@ -362,9 +332,7 @@ class Company:
         """Tell whether an administrator has set a limit that the person's next device lacks."""
         who = self.people[device.owner]
         ends_sooner = self.has_own_last_day(device) and device.end < who.end
-        has_own_group = device.group and not who.group
-        reaches_less = has_own_group and not self.covers(device.group, who.claimed_group)
-        return not device.is_routed and bool(ends_sooner or reaches_less)
+        return ends_sooner and not device.is_routed
 
     def outlasts_others(self, name: str) -> bool:
         """Tell whether a device without an end would be the only such one of this person."""
@@ -372,25 +340,13 @@ class Company:
         has_no_end = self.people[name].end == inf
         return has_no_end and bool(others) and all(map(self.has_own_last_day, others))
 
-    def may_take(self, name: str | None, device: Device) -> bool:
-        if name in (None, device.owner) or device.end < inf or not self.is_active(name):
+    def may_take(self, name: str | None, device: Device, options: dict[str, bool]) -> bool:
+        if name in (None, device.owner):
             return True
-        return not self.outlasts_others(name)
-
-    def has_unstated_terms(self, name: str, group: str) -> bool:
-        """Tell whether an invitation without an end would escape a limit of the other devices."""
-        who = self.people[name]
-        links = [it for it in self.open_links if it.people[0] == name and not it.is_revoked]
-        if self.outlasts_others(name) and not links:
-            return True
-        if who.group or group or who.claimed_group:
+        group = "" if "drop_group" in options else device.group
+        if not self.may_get_device(name, group) or (device.is_routed and name in STAFF):
             return False
-        groups = {self.group_of(each) for each in self.devices_of(name).values()}
-        needs_group = (name in STAFF and self.openid.groups) or groups - {"", "(lost)"}
-        if needs_group or (who.had_own_group and "" not in groups):
-            return False  # It gets no default either.
-        groups |= {each.group for each in links}
-        return bool(groups) and "" not in groups
+        return device.end < inf or not self.is_active(name) or not self.outlasts_others(name)
 
     def reach_of(self, device: Device) -> set[str]:
         group = self.group_of(device)
@@ -489,7 +445,6 @@ class Company:
         request = secret.visitor("add_device", name=f"d{next(self.numbers)}", public_key=key)
         if await outcome(request, is_allowed=may):
             self.devices[key] = Device(name, end=self.now + LIFETIME_SECONDS)
-            self.arrive(self.devices[key])
 
     async def accept(self, _: str) -> None:
         if self.invitations:
@@ -498,8 +453,7 @@ class Company:
             if await outcome(secret.visitor.use(key), is_allowed=may):
                 self.open_links.remove(secret)
                 end = self.now + LIFETIME_SECONDS if secret.people[0] in STAFF else inf
-                self.devices[key] = Device(secret.people[0], secret.group, end)
-                self.arrive(self.devices[key])
+                self.devices[key] = Device(secret.people[0], end=end)
 
     # What administrators do, and others try.
 
@@ -524,10 +478,7 @@ class Company:
 
     def retire(self, key: str) -> Device:
         self.removed.add(key)
-        device = self.devices.pop(key)
-        if device.owner and device.group:
-            self.people[device.owner].had_own_group = True
-        return device
+        return self.devices.pop(key)
 
     async def dismiss(self, name: str) -> None:
         verb = self.random.choice(("suspend", "suspend", "remove"))
@@ -564,13 +515,14 @@ class Company:
             request = by.visitor("invite_person", **params)
         else:
             request = self.office.tunnel("invite", **params)
-        may = self.is_active(name) and not self.is_bound(name, group)
+        may = self.is_active(name) and self.may_get_device(name, group)
         may = may and (not by or (self.administers(by) and self.has_room(name)))
-        may = may and not self.has_unstated_terms(name, group)
+        may = may and not (self.outlasts_others(name) and not self.links_of(name))
         if made := await outcome(request, is_allowed=may):
+            self.give_group(name, group)
             people = name, *(by.people if by else ())
             visitor = Visitor(self.office, secret_in(made))
-            self.invitations.append(Secret(visitor, people, group, name=params["name"]))
+            self.invitations.append(Secret(visitor, people, name=params["name"]))
             self.open_links.append(self.invitations[-1])
 
     async def invite_namesake(self, name: str) -> None:
@@ -645,7 +597,13 @@ class Company:
             else:
                 setting = {"group": group} if group else {"unset": ["group"]}
                 request = self.through_crash("tunnel_set", service="wg0", name=key, **setting)
-                if await outcome(request, is_allowed=not self.is_bound(device.owner, group)):
+                others = [it for it in self.devices_of(device.owner).values() if it is not device]
+                may = not device.owner or self.may_ask_group(device.owner, group, others)
+                if not await outcome(request, is_allowed=may):
+                    return
+                if device.owner:
+                    self.give_group(device.owner, group)
+                else:
                     device.group = group
 
     async def delete_expiry(self, name: str) -> None:
@@ -669,96 +627,81 @@ class Company:
             networks = [it for it in (await self.office.peer(key))["allowed_ips"] if "/32" in it]
             if not device.is_routed:
                 networks.append(f"172.16.{next(self.numbers)}.0/24")
-            await self.office.tunnel("set", name=key, allowed_ips=networks)
-            self.set_routed(device, is_routed=not device.is_routed)
+            request = self.office.tunnel("set", name=key, allowed_ips=networks)
+            if await outcome(request, is_allowed=device.owner not in STAFF):
+                device.is_routed = not device.is_routed
 
     async def assign(self, name: str) -> None:
         for key, device in self.one_device():
-            who = None if key != PRINTER and self.random.random() < 0.3 else name
+            if key == PRINTER:  # The tunnel's file has its key too, so that one stays.
+                return
+            who = None if self.random.random() < 0.3 else name
             options = self.handover_options(key)
             peer = (await self.office.peer(key))["name"]  # A retry must find it without its key.
             may = who in (None, device.owner) or self.has_room(name)
-            may &= self.may_take(who, device)
-            if may and who != device.owner and self.needs_choice(key):
+            may &= self.may_take(who, device, options)
+            asked = {"service": "wg0", "name": peer, "who": who or ""}
+            if who != device.owner and self.needs_choice(key):
                 with pytest.raises(Conflict, match="may have a copy"):
-                    await self.office.ask("person_assign", service="wg0", name=key, who=who or "")
-            request = self.through_crash(
-                "person_assign", service="wg0", name=peer, who=who or "", **options
-            )
-            with self.unless_group_is_inherited(name, {key: options}):
-                if answer := await outcome(request, is_allowed=may):
-                    self.hand_over(key, who, options, answer["peer"]["public_key"])
-
-    @contextmanager
-    def unless_group_is_inherited(self, name: str, options: dict[str, dict[str, bool]]):
-        """Allow the refusal of a handover by which a device's own group would open payroll."""
-        try:
-            yield
-        except Conflict as error:
-            if "open a guarded address" not in error.message:
-                raise
-            assert not self.people[name].group
-            kept = [key for key, chosen in options.items() if "drop_group" not in chosen]
-            assert any(self.devices[key].group for key in kept)
+                    await self.office.ask("person_assign", **asked)
+            if may and device.owner not in (None, who):
+                with refused("key_stays"):
+                    await self.office.ask("person_assign", **asked, keep_key=True)
+            request = self.through_crash("person_assign", **asked, **options)
+            if answer := await outcome(request, is_allowed=may):
+                self.hand_over(key, who, options, answer["peer"]["public_key"])
 
     async def assign_many(self, name: str) -> None:
-        others = [key for key, each in self.devices.items() if each.owner != name]
+        others = [key for key, it in self.devices.items() if it.owner != name and key != PRINTER]
         keys = self.random.sample(others, min(2, len(others)))
         if not keys or self.people[name].limit is not None:
             return
         options = {key: self.handover_options(key) for key in keys}
+        for key in keys[1:]:  # The first may give a guest their group.
+            options[key]["drop_group"] = True
         names = {key: (await self.office.peer(key))["name"] for key in keys}
         who = self.people[name].identity.id
         listed = [{"device": names[key], "person": who, **options[key]} for key in keys]
         request = self.through_crash("person_assign_many", service="wg0", assignments=listed)
-        if not all(self.may_take(name, self.devices[key]) for key in keys):
-            with pytest.raises(Conflict, match="would not bind"):
+        if not all(self.may_take(name, self.devices[key], options[key]) for key in keys):
+            with pytest.raises(Conflict, match="cannot be assigned"):
                 await request
             return
-        with self.unless_group_is_inherited(name, options):
-            await request
-            for key in keys:
-                overlooked = self.overlooked()
-                new_key = (await self.office.peer(names[key]))["public_key"]
-                self.hand_over(key, name, options[key], new_key)
-                self.lose_default(self.overlooked() - overlooked)
+        await request
+        for key in keys:
+            new_key = (await self.office.peer(names[key]))["public_key"]
+            self.hand_over(key, name, options[key], new_key)
 
     def hand_over(self, key: str, who: str | None, options: dict[str, bool], new_key: str) -> None:
         device = self.devices[key]
-        works = self.is_active(device.owner) and self.now < device.end and key not in self.disabled
-        if device.owner is None:
-            works = self.now < device.end
-        is_shut_out = device.owner != who and not works
-        if "end_key" in options or (is_shut_out and "keep_key" not in options):
+        if "end_key" in options or device.owner not in (None, who):
             self.replace_key(key, new_key)
-        if who != device.owner:
-            device.has_lost_group |= any(self.sources(device))
-            if device.owner is None:
-                device.has_own_end = device.end < inf
-            device.owner = who
-            self.arrive(device)
-        if "drop_group" in options:
+        if "drop_group" in options and not device.owner:
             device.group = ""
             device.has_lost_group = True
+        if who != device.owner:
+            if device.owner is None:
+                device.has_own_end = device.end < inf
+            if who:
+                self.give_group(who, device.group)
+            device.owner = who
+            device.group = ""
+            device.has_lost_group = who is None
 
     def needs_choice(self, key: str) -> bool:
-        """Tell whether a handover would leave a former user a key that nobody has decided on."""
+        """Tell whether a handover has to say what becomes of the key."""
         device = self.devices[key]
-        if device.end < self.now or is_placeholder(key):
-            return False
-        if device.owner:
-            return self.is_active(device.owner) and key not in self.disabled
-        return True  # No device of nobody is named after a person here.
+        works = self.is_active(device.owner) and self.now < device.end and key not in self.disabled
+        return (works or not device.owner) and not is_placeholder(key)
 
     async def connect(self, _: str) -> None:
         for key, _device in self.one_device():
             await hear(self.office, key, "192.0.2.7:51820", handshake=1_000)
 
     def handover_options(self, key: str) -> dict[str, bool]:
-        """The tunnel's file has the printer's key too, so that one stays."""
-        offered = ("keep_key",) if key == PRINTER else ("end_key", "keep_key", "", "", "")
-        if self.needs_choice(key):
-            offered = offered[:2]
+        offered = ["end_key"] if self.devices[key].owner else ["end_key", "keep_key"]
+        if not self.needs_choice(key):
+            offered += ["", ""]
         of_key = self.random.choice(offered)
         of_group = self.random.choice(("drop_group", "", "", ""))
         return dict.fromkeys(filter(None, (of_key, of_group)), True)

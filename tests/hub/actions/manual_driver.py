@@ -117,6 +117,8 @@ class Driver:
         self.snapshots: dict[int, tuple[list, Model]] = {}
         self.unheld_keys = {PRINTER, BRANCH}
         """Those of the tunnel's file, and those that stand in for a lost key."""
+        self.holders: dict[str, str] = {}
+        """The id of the person under whom each key has worked."""
         self._numbers = count(1)
 
     async def start(self) -> None:
@@ -177,6 +179,7 @@ class Driver:
         """Return what the hub lets each key reach, with the expiry that the list shows."""
         ends = {}
         for peer in (await self.office.tunnel("list"))["peers"]:
+            self._require_one_holder(peer)
             if peer["expires_at"]:
                 date = datetime.fromisoformat(peer["expires_at"]).timestamp()
                 ends[peer["public_key"]] = self.started + date - self.epoch
@@ -185,6 +188,14 @@ class Driver:
             target = "any" if "any" in targets else ",".join(sorted(targets)) or "nothing"
             found[key] = Access(target, ends.get(key, NEVER))
         return found
+
+    def _require_one_holder(self, peer: dict) -> None:
+        """This needs no model: a key that has worked under a person never works under another."""
+        key = peer["public_key"]
+        if peer["state"] != "active" or not (peer["person"] or key in self.holders):
+            return
+        if self.holders.setdefault(key, peer["person"]) != peer["person"]:
+            raise Disagreement("two holders", f"{peer['name']} has kept its key")
 
     def _difference(self, actual: Access | None, expected: Access | None) -> str:
         if actual is None or expected is None:
@@ -294,16 +305,34 @@ class Driver:
         await self._tunnel("set", device, allowed_ips=networks)
         self.model.route(device, is_routed)
 
-    async def do_assign(self, device, who) -> None:
-        key = self.model.devices[device].key
-        await self._person("assign", who, name=key, service="wg0", keep_key=True)
-        self.model.assign(device, who)
+    async def do_assign(self, device, who, keeps=True, drops=False) -> None:
+        options = {"keep_key": keeps, "end_key": not keeps, "drop_group": drops}
+        name = await self._name(device)
+        await self._person("assign", who, name=name, service="wg0", **options)
+        await self._assigned(device, name, who, drops)
 
-    async def do_assign_many(self, device, who) -> None:
-        row = {"device": self.model.devices[device].key, "person": await self._id(who)}
-        row["keep_key"] = True
+    async def do_assign_many(self, device, who, keeps=True, drops=False) -> None:
+        name = await self._name(device)
+        row = {"device": name, "person": await self._id(who)}
+        row |= {"keep_key": keeps, "end_key": not keeps, "drop_group": drops}
         await self.office.ask("person_assign_many", assignments=[row], service="wg0")
-        self.model.assign(device, who)
+        await self._assigned(device, name, who, drops and who != self.model.devices[device].person)
+
+    async def _assigned(self, device: str, name: str, who: str, drops: bool) -> None:
+        """A device whose key has ended gets a new file at once, so that it can be compared."""
+        key = (await self.office.peer(name))["public_key"]
+        has_ended = key != self.model.devices[device].key
+        self.model.assign(device, who, key, drops)
+        if has_ended:
+            await self.do_rotate(device)
+
+    async def do_merge(self, who, into) -> None:
+        if into not in self.model.people:
+            raise Declined("nobody has that name")
+        ids = await self._id(who), await self._id(into)
+        await self._person("merge", who, into=ids[1])
+        self.model.merge(who, into)
+        self.holders = {key: ids[1] if it == ids[0] else it for key, it in self.holders.items()}
 
     async def do_disable(self, device) -> None:
         await self._tunnel("disable", device)
@@ -465,14 +494,14 @@ class Driver:
         wanted = await self._id(who)
         for form in page.all("form"):
             if form.fields.get("who") == wanted:
+                name = await self._name(device)
                 answer = await self.browser.post(page.url, form.fields)
+                drops = "It loses the group" in answer.text
                 for question in (it for it in answer.all("form") if "leavers" in it.fields):
-                    # The device keeps its own group and its key.
-                    fields = question.fields | {"drop_group": "", "end_key": ""}
-                    answer = await self.browser.post(page.url, fields)
+                    answer = await self.browser.post(page.url, question.fields | {"end_key": ""})
                 if answer.status != 200:
                     raise Declined(answer.text)
-                self.model.assign(device, who)
+                await self._assigned(device, name, who, drops)
                 return
         raise Declined("the person is not offered")
 
@@ -484,16 +513,14 @@ class Driver:
         page = await self._open("/invitations/new", search=guest)
         await self._invite(page, name, guest, **settings)
 
-    async def _invite(self, page, name, who, group=None, days=None, own_group="", lasts=0) -> None:
+    async def _invite(self, page, name, who, group=None, days=None, lasts=0) -> None:
         fields = typed(group, days)
-        if own_group:
-            fields["device_group"] = own_group
         if lasts:
             fields["lasts"] = str(lasts)
         self._keep_link(name, await self._press(page, "Create link", name=name, **fields))
         self.model.add_person(who)
         self._save_person_fields(who, fields_of(page, "Create link"), fields)
-        self.model.invite(name, who, DESK, DAY, own_group, lasts * DAY or None)
+        self.model.invite(name, who, DESK, DAY, "", lasts * DAY or None)
 
     async def do_reissue_form(self, device) -> None:
         page = await self._open("/device/reissue", name=self.model.devices[device].key)

@@ -9,11 +9,9 @@ import pytest
 import trio
 
 from nefia.hub.hubs import Hubs
-from nefia.hub.people import claim_mapping
 from nefia.node.node import Node
 from tests.hub.actions.manual_driver import Disagreement, Driver, IsolatedOffice
 from tests.hub.actions.manual_model import DAY, NEVER, RULES
-from tests.hub.actions.office import leader_of
 
 Step = tuple[str, dict]
 
@@ -52,8 +50,6 @@ class Run:
             try:
                 for kind, params in steps:
                     self.steps.append((kind, params))
-                    node = leader_of(office)  # This stands for the leader's next look.
-                    await claim_mapping.record(node, office.tunnels_of(node))
                     if await self.driver.step(kind, **params):
                         self.accepted.append(kind)
             except Disagreement as disagreement:
@@ -103,8 +99,10 @@ class Run:
         new = {"name": name}
         open_invitations = [each for each, link in model.links.items() if not link.old_key]
         invited = {"name": one([name, name, name, *open_invitations])}
-        form = perhaps(group=groups, days=days, own_group=RULES, lasts=(1, 7))
+        form = perhaps(group=groups, days=days, lasts=(1, 7))
         claims = {"claims": one(CLAIMS)}
+        handover = {"keeps": one((True, False)), "drops": one((True, False, False))}
+        guests = [each for each, person in model.people.items() if not person.issuer]
         slot = {"slot": one((1, 2))}
         room = 1 if len(model.devices) < 3 else 0.15
         return [
@@ -120,9 +118,10 @@ class Run:
             (3, "device_form", device | some(group=groups, days=days)),
             (1.5, "renews", device),
             (3, "route", device | {"is_routed": one((True, False))}),
-            (4, "assign", device | who),
-            (2, "assign", device | {"who": ""}),
-            (1, "assign_many", device | who),
+            (5, "assign", device | who | handover),
+            (2, "assign", device | {"who": ""} | handover),
+            (1.5, "assign_many", device | who | handover),
+            (1.5, "merge", {"who": one(guests), "into": who["who"]}),
             (1.5, "assign_form", device | one((who, who, {"who": ""}))),
             (0.7, "disable", device),
             (1.5, "enable", device),

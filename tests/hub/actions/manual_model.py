@@ -8,10 +8,9 @@ Each public method is something that an administrator, a visitor or the provider
 `Refused` if the manual forbids that. Times are seconds, and `now` is set from outside.
 """
 
-from functools import wraps
 from math import inf
 
-from attrs import Factory, define, frozen
+from attrs import Factory, define, evolve, frozen
 
 NEVER = inf
 DAY = 86_400
@@ -27,19 +26,6 @@ class Refused(Exception):
 def require(condition, rule: str) -> None:
     if not condition:
         raise Refused(rule)
-
-
-def may_take_default(change):
-    """A device that this change leaves without a group that it needs loses the default."""
-
-    @wraps(change)
-    def changing(model: Model, *arguments, **named) -> None:
-        before = model.needing_group()
-        change(model, *arguments, **named)
-        for name, _ in model.needing_group() - before:
-            model.devices[name].has_lost_group = True
-
-    return changing
 
 
 @frozen
@@ -84,6 +70,7 @@ class Device:
     key: str
     person: str = ""
     group: str = ""
+    """Only a machine has one."""
     end: float = NEVER
     is_end_set: bool = False
     """An administrator has set the expiry, perhaps to never."""
@@ -98,7 +85,6 @@ class Link:
     person: str
     maker: str
     valid_until: float
-    group: str = ""
     lasts: float | None = None
     old_key: str = ""
 
@@ -122,7 +108,7 @@ class Model:
     disabled_keys: set[str] = Factory(set)
     revoked_keys: set[str] = Factory(set)
 
-    # "The rule" in docs/guides/people.md
+    # "The rules" in docs/guides/people.md
 
     def is_active(self, who: str) -> bool:
         if not who:
@@ -137,20 +123,9 @@ class Model:
             return None
         return Access(self._target(device), end)
 
-    def needing_group(self) -> set[tuple[str, str]]:
-        """Return the name and the person of each device that gets a default not meant for it."""
-        found = set()
-        for name, device in self.devices.items():
-            if not device.person or self._group(device) or self._target(device) == "nothing":
-                continue
-            others = {*map(self._group, self._devices_of(device.person).values())}
-            has_narrower = others - {"", self.default.removeprefix("group:")}
-            if has_narrower or (self._person_of(device).issuer and self.openid.groups):
-                found.add((name, device.person))
-        return found
-
     def _group(self, device: Device) -> str:
-        return self._person_of(device).group or device.group or self._claimed_group(device)
+        person = self._person_of(device)
+        return person.group or person.claimed_group if device.person else device.group
 
     def _target(self, device: Device) -> str:
         if group := self._group(device):
@@ -163,9 +138,6 @@ class Model:
 
     def _person_of(self, device: Device) -> Person:
         return self.people[device.person] if device.person else Person()
-
-    def _claimed_group(self, device: Device) -> str:
-        return "" if device.is_routed else self._person_of(device).claimed_group
 
     def _can_renew(self, device: Device) -> bool:
         return bool(self._person_of(device).issuer) and not device.is_routed
@@ -182,9 +154,25 @@ class Model:
             limit = self.people[who].device_limit
         require(len(self._devices_of(who)) < limit, "the device limit refuses further devices")
 
-    def _require_no_other_group(self, who: str, group: str) -> None:
-        if who and group:
-            require(self.people[who].group in ("", group), "the person has another group")
+    def _ask_group(self, who: str, group: str, name: str) -> None:
+        """This is a --group for the device `name`, which is or becomes this person's."""
+        person = self.people[who]
+        if group in ("", person.group or person.claimed_group):
+            return
+        require(not (person.group or person.claimed_group), "the person has another group")
+        require(not person.issuer, "only a guest gets a group by a device")
+        require(self._has_only(who, name), "the guest has other devices")
+        person.group = group
+
+    def _has_only(self, who: str, name: str = "") -> bool:
+        links = self.links.items()
+        invited = {each for each, it in links if it.person == who and self.now < it.valid_until}
+        return {*self._devices_of(who), *invited} <= {name}
+
+    def _require_group(self, who: str) -> None:
+        person = self.people[who]
+        if person.issuer and self.openid.groups:
+            require(person.group or person.claimed_group, "staff get no device before a group")
 
     def is_blank(self, who: str) -> bool:
         """Tell whether this is a guest with no setting and no device."""
@@ -199,7 +187,6 @@ class Model:
     def add_person(self, who: str, issuer: str = "") -> None:
         self.people.setdefault(who, Person(issuer))
 
-    @may_take_default
     def set_person_group(self, who: str, group: str) -> None:
         self.people[who].group = group
 
@@ -226,7 +213,6 @@ class Model:
 
     # The provider
 
-    @may_take_default
     def hear_provider(self, who: str, claims: tuple[str, ...]) -> None:
         """Note the claims of a recheck, or of an attempt to sign in."""
         if who not in self.people and self._is_anybody_left_behind():
@@ -255,11 +241,9 @@ class Model:
         for device in self._devices_of(who).values():
             self._renew(device)
 
-    @may_take_default
     def map_claims(self, who: str) -> None:
         self.people[who].claimed_group = self.openid.group_for(self.people[who].claims)
 
-    @may_take_default
     def add_own_device(self, who: str, name: str, key: str) -> None:
         self._require_self_service(who)
         self._require_room(who, self.openid.devices)
@@ -297,10 +281,11 @@ class Model:
         require(name not in self.devices, "the name is taken")
         self.devices[name] = Device(key)
 
-    @may_take_default
     def set_group(self, name: str, group: str) -> None:
-        self._require_no_other_group(self.devices[name].person, group)
-        self.devices[name].group = group
+        if who := self.devices[name].person:
+            self._ask_group(who, group, name)
+        else:
+            self.devices[name].group = group
 
     def set_expiry(self, name: str, seconds: float) -> None:
         self.devices[name].end = self.now + seconds
@@ -318,29 +303,56 @@ class Model:
         require(self._can_renew(self.devices[name]), "no sign-in renews this device")
         self.delete_expiry(name)
 
-    @may_take_default
     def route(self, name: str, is_routed: bool) -> None:
-        self._route(name, is_routed)
-
-    def _route(self, name: str, is_routed: bool) -> None:
         device = self.devices[name]
-        if is_routed and self._claimed_group(device):
-            device.has_lost_group = True
+        require(not (is_routed and self._person_of(device).issuer), "staff get no router")
         device.is_routed = is_routed
 
-    @may_take_default
-    def assign(self, name: str, who: str) -> None:
+    def assign(self, name: str, who: str, key: str, drops_group: bool = False) -> None:
+        """`key` is the one that the device has afterwards."""
         device = self.devices[name]
+        if device.person != who:
+            require(not device.person or key != device.key, "it leaves a person with its key")
+        if key != device.key:
+            self.rotate(name, key)
         if device.person == who:
+            if drops_group and not who:
+                device.group = ""
+                device.has_lost_group = True
             return
         if who:
             self._require_room(who)
-        if self._person_of(device).group or self._claimed_group(device):
-            device.has_lost_group = True
+            self._require_group(who)
+            require(not (device.is_routed and self.people[who].issuer), "staff get no router")
+            self._ask_group(who, "" if drops_group else device.group, name)
         if not device.person:
             device.is_end_set = device.end != NEVER
         device.person = who
+        device.group = ""
+        device.has_lost_group = not who
         self._end_link_for_new_file(name)
+
+    def merge(self, guest: str, into: str) -> None:
+        old = self.people[guest]
+        new = self.people[into]
+        require(not old.issuer and guest != into, "only a guest is merged, into somebody else")
+        groups = {old.group, new.group or new.claimed_group}
+        is_unused = self._has_only(into if old.group else guest)
+        require(len(groups) == 1 or ("" in groups and is_unused), "the groups differ")
+        for device in self._devices_of(guest).values():
+            require(not (device.is_routed and new.issuer), "staff get no router")
+            device.person = into
+        if not new.claimed_group:
+            new.group = new.group or old.group
+        new.end = min(old.end, new.end)
+        limits = {old.device_limit, new.device_limit} - {None}
+        new.device_limit = min(limits, default=None)
+        for name, link in self.links.items():
+            person, maker = (into if it == guest else it for it in (link.person, link.maker))
+            self.links[name] = evolve(link, person=person, maker=maker)
+        if old.is_suspended or new.is_suspended:
+            self.suspend(into)
+        self.people[guest] = Person()
 
     def disable(self, name: str) -> None:
         self.disabled_keys.add(self.devices[name].key)
@@ -369,8 +381,9 @@ class Model:
         if not who:
             who = name
             self.add_person(who)
-        self._require_no_other_group(who, group)
-        self.links[name] = Link(who, maker, self.now + valid, group, lasts)
+        self._require_group(who)
+        self._ask_group(who, group, name)
+        self.links[name] = Link(who, maker, self.now + valid, lasts)
 
     def reissue(self, name: str, maker: str, valid: float) -> None:
         device = self.devices[name]
@@ -378,7 +391,6 @@ class Model:
         require(self.is_active(device.person), "the device of an inactive person gets no link")
         self.links[name] = Link(device.person, maker, self.now + valid, old_key=device.key)
 
-    @may_take_default
     def use_link(self, name: str, key: str) -> None:
         require(name in self.links, "the link has ended")
         link = self.links.pop(name)
@@ -391,7 +403,7 @@ class Model:
             return
         require(name not in self.devices, "the name is taken")
         self._require_room(link.person)
-        self.devices[name] = Device(key, link.person, link.group)
+        self.devices[name] = Device(key, link.person)
         if link.lasts is None:
             self._renew(self.devices[name])
         else:

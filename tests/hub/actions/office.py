@@ -7,7 +7,6 @@ from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -28,9 +27,9 @@ from nefia.hub.link.shared_files import SharedFiles
 from nefia.hub.peers.replicated_state import ReplicaTunnelStore
 from nefia.hub.vault import Vault
 from nefia.node.node import Node
-from nefia.state.commands import AddGrant, AddTunnelPeerV4, SetAccess
+from nefia.state.commands import AddGrant, AddTunnelPeerV4, AssignDevice, Command, SetAccess
 from nefia.state.limits import DAY_MS
-from nefia.state.records import Grant, GrantKind, Identity
+from nefia.state.records import Denial, Grant, GrantKind, Identity, Refusal
 from tests.node.cluster import Cluster
 from tests.state.peers import key
 
@@ -86,7 +85,6 @@ def store_as_0_9(patch: pytest.MonkeyPatch) -> None:
         bare = [SetAccess(it.service, it.policy, it.replaces, it.asked, it.by) for it in commands]
         return await commit_with_history(hubs, bare, *more)
 
-    patch.setattr("nefia.hub.people.claim_mapping.record", AsyncMock())
     patch.setattr("nefia.hub.actions.rule_admin.commit_with_history", commit)
 
 
@@ -95,9 +93,9 @@ def secret_in(made: dict[str, Any]) -> str:
 
 
 @contextmanager
-def refused(reason: str) -> Iterator[None]:
+def refused(reason: str) -> Iterator[pytest.ExceptionInfo]:
     with pytest.raises(NefiaError) as raised:
-        yield
+        yield raised
     assert raised.value.details.get("reason") == reason, raised.value
 
 
@@ -173,11 +171,24 @@ class Office:
     async def tunnel(self, command: str, **params: Any) -> Any:
         return await self.ask(f"tunnel_{command}", **{"service": "wg0"} | params)
 
-    async def label(self, name: str, owner: str) -> None:
-        """Give a peer an owner label that binds nothing, as releases up to 0.10.0 did."""
+    async def commit(self, command: Command) -> None:
+        """Commit an entry that no action makes any more."""
+        outcome = await self.cluster.up[self.cluster.leader].node.replica.change(command)
+        assert not isinstance(outcome, Denial | Refusal), outcome
+
+    async def set_as_0_10(self, name: str, **settings: Any) -> None:
+        """Give any peer an owner label, a group of its own or networks."""
         peer = await self.peer(name)
-        command = AddTunnelPeerV4("wg0", peer["name"], peer["public_key"], owner=owner)
-        await self.cluster.up[self.cluster.leader].node.replica.change(command)
+        place = "wg0", peer["name"], peer["public_key"]
+        await self.commit(AddTunnelPeerV4(*place, copies_nothing=True, **settings))
+
+    async def label(self, name: str, owner: str) -> None:
+        await self.set_as_0_10(name, owner=owner)
+
+    async def assign_as_0_10(self, name: str, who: Identity | None) -> None:
+        """The peer keeps its key and the group of its own."""
+        key = (await self.peer(name))["public_key"]
+        await self.commit(AssignDevice("wg0", key, who, copies_nothing=True))
 
     async def peer(self, name: str) -> Any:
         return (await self.tunnel("show", name=name))["peer"]

@@ -1,4 +1,4 @@
-"""Many devices get their people at once, and nobody overlooks a device of the same owner."""
+"""Many devices get their people at once."""
 
 from random import Random
 
@@ -17,26 +17,30 @@ def listed(*pairs):
 
 
 async def assign(office, *pairs, **params):
-    """The imported device has no label, and stays in the same hands."""
-    rows = [row | {"keep_key": row["device"] == "imported"} for row in listed(*pairs)]
+    """The laptop and the phone leave a person. The machines stay in the same hands."""
+    rows = [
+        row | {"end_key" if row["device"] in ("laptop", "phone") else "keep_key": True}
+        for row in listed(*pairs)
+    ]
     return await office.ask("person_assign_many", service="wg0", assignments=rows, **params)
 
 
-async def test_a_removal_lists_the_devices_of_the_same_owner(office):
+async def test_the_suggested_list_gives_the_machines_their_people(office):
     await split_person(office)
-    assert (await office.ask("person_remove", who="laptop"))["same_owner"] == ["phone"]
-
-
-async def test_the_suggested_list_repairs_a_split_person(office):
-    await split_person(office)
+    for name, owner in (("one", "Gina Roe"), ("two", "gina roe")):
+        await office.tunnel("add", name=name, public_key=new_key(), group="contractors")
+        await office.label(name, owner)
     waiting = (await office.ask("person_unassigned", service="wg0"))["suggestions"]
-    assert waiting == listed(("laptop", "Gina Roe"), ("phone", "Gina Roe"), ("imported", ""))
-    pairs = ("laptop", "Gina Roe"), ("phone", "Gina Roe"), ("imported", "Tom")
+    assert waiting == listed(("one", "Gina Roe"), ("two", "Gina Roe"), ("imported", ""))
+    pairs = ("one", "Gina Roe"), ("two", "Gina Roe"), ("imported", "Tom")
     preview = await assign(office, *pairs, dry_run=True)
     assert await states(office) == {"laptop": ("active", 1), "phone": ("active", 1)}
     assert (await assign(office, *pairs))["results"] == preview["results"]
-    assert await states(office) == {"Gina Roe": ("active", 2), "Tom": ("active", 1)}
-    assert (await office.peer("laptop"))["group"] == "contractors"
+    await office.ask("person_set", who="phone", group="contractors")
+    for stand_in in ("laptop", "phone"):
+        await office.ask("person_merge", who=stand_in, into="Gina Roe")
+    assert await states(office) == {"Gina Roe": ("active", 4), "Tom": ("active", 1)}
+    assert (await office.peer("one"))["group"] == "contractors"
     assert not (await assign(office, *pairs))["changed"]
     assert not (await office.ask("person_unassigned", service="wg0"))["count"]
 
@@ -49,7 +53,7 @@ async def test_the_preview_shows_who_gains_or_loses_access(office):
     assert result["before"].pop("expires_at")
     assert result["after"].pop("expires_at") is None
     assert result["before"] == {"person": "phone", "state": "disabled", "group": "office"}
-    assert result["after"] == {"person": "Tom", "state": "active", "group": "(lost)"}
+    assert result["after"] == {"person": "Tom", "state": "active", "group": None}
 
 
 @pytest.mark.parametrize(
@@ -60,7 +64,7 @@ async def test_the_preview_shows_who_gains_or_loses_access(office):
         (("imported", "Ann"), "twice"),
         (("laptop", "TOM"), "is known already"),
         (("laptop", "Phone"), "is known already"),
-        (("laptop", "phone"), "as many devices"),
+        (("laptop", "phone"), "no more devices"),
     ],
 )
 async def test_one_problem_prevents_all_assignments(office, pair, problem):
@@ -102,14 +106,12 @@ async def test_an_invitation_warns_if_it_gives_more_than_the_other_devices_have(
         return " ".join((await office.tunnel("invite", name=name, **params))["excesses"])
 
     await restrict(office)
-    await (await office.invite("gina", group="contractors", expires="9h")).use()
-    ungrouped = await excesses("second", person="gina", expires="1h")
-    assert "second needs a group, and reaches nothing" in ungrouped
-    assert not await excesses("second", person="gina", group="contractors", expires="1h")
-    await office.ask("person_set", who="gina", group="office", expires="9h")
-    assert not await excesses("second", person="gina")
-    assert not await excesses("tom", owner="tom", group="contractors")
-    assert "may reach more" in await excesses("tablet", person="tom", group="office")
+    await (await office.sign_in("bob")).add_device("laptop")
+    assert not await excesses("second", person="bob")
+    await (await office.sign_in("eve")).add_device("laptop")
+    [laptop] = (await office.ask("person_show", who="eve"))["devices"]
+    await office.set_as_0_10(laptop["name"], group="contractors")
+    assert "may reach more" in await excesses("tablet", person="eve")
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ import trio
 from nefia.api.hub.rechecks import ProviderAnswer
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
 from nefia.hub.actions.lifetimes import POLL_SECONDS
-from nefia.state.records import SealedSecret, UncheckedPerson
+from nefia.state.records import Identity, SealedSecret, UncheckedPerson
 from tests.hub.actions.directory import Directory
 from tests.hub.actions.office import HOUR, HUB_KEY, ISSUER, WG0, Office, new_key
 from tests.hub.actions.restoring import restore, save
@@ -284,7 +284,7 @@ async def test_existing_devices_get_their_lifetime_from_the_upgrade(
     await (await office.invite("guest")).use(keys["guest"])
     for name, ips in (("assigned", []), ("routed", ["10.77.0.20/32", "192.168.9.0/24"])):
         await office.tunnel("add", name=name, public_key=keys[name], allowed_ips=ips)
-        await office.ask("person_assign", service="wg0", name=name, who="anna", keep_key=True)
+        await office.assign_as_0_10(name, Identity(ISSUER, "anna"))
     await Directory(office).round()
     assert not any(hours_left(office, key) for key in keys.values())
     await upgrade(office, released)
@@ -309,7 +309,7 @@ async def test_a_shorter_lifetime_binds_the_existing_devices(office):
     for name, terms in {"usual": {}, "fixed": {"expires": "20h"}, "routed": {}}.items():
         invitation = await office.invite(name, person="anna", **terms)
         keys[name] = (await invitation.use())["public_key"]
-    await office.tunnel("set", name="routed", allowed_ips=["10.77.0.20/32", "192.168.9.0/24"])
+    await office.set_as_0_10("routed", allowed_ips=("10.77.0.20/32", "192.168.9.0/24"))
 
     preview = await office.ask("lifetime_preview", lifetime="8h")
     assert preview == {"devices": "usual", "count": 1, "are_bound": True}

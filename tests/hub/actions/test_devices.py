@@ -108,9 +108,9 @@ async def test_a_sign_in_undoes_nothing_that_an_administrator_has_set(office):
     office.configure(devices=4)
     ada, bob = await office.admin(), await office.sign_in("bob")
     names = {label: (await bob.add_device(label))["name"] for label in "abcd"}
-    await ada("set", name=names["a"], expires="1s", owner="Robert", group="office", keep_key=True)
-    await ada("set", name=names["b"], group="guests")
-    await office.tunnel("set", name=names["c"], allowed_ips=["192.168.9.0/24"])
+    await ada("set", name=names["a"], expires="1s", group="office")
+    await office.set_as_0_10(names["b"], group="guests")
+    await office.set_as_0_10(names["c"], allowed_ips=("192.168.9.0/24",))
     for label in "ab":
         await bob("rotate", name=names[label], public_key=new_key())
     await ada("disable", name=names["d"])

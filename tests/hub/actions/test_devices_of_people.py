@@ -10,7 +10,7 @@ from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NewerFormat
 from nefia.node.replication.replica import Replica
 from nefia.state.commands import AddDeviceOfPerson, AddTunnelPeerV4
 from nefia.state.records import Identity, Refusal
-from nefia.state.tunnels.holders import add_device
+from nefia.state.tunnels.holders import add_device, refusing
 from tests.hub.actions.office import ISSUER, PRINTER, new_key, refused
 from tests.hub.actions.restoring import access, restore_as_0_10, save
 from tests.state.peers import key as key_of
@@ -109,12 +109,12 @@ async def test_the_limit_on_devices_counts(office):
 
 
 async def invited_with(office, group):
-    await office.invite("tablet", person="Gina", group=group)
+    await office.invite_as_0_10("tablet", owner="", invitee=Identity.local("Gina"), group=group)
 
 
 async def has_one_with(office, group):
     await add(office, "tablet", group=group)
-    await office.ask("person_assign", service="wg0", name="tablet", who="Gina", keep_key=True)
+    await office.assign_as_0_10("tablet", Identity.local("Gina"))
 
 
 async def had_one_with(office, group):
@@ -279,8 +279,8 @@ async def test_the_state_refuses_what_was_checked_before_a_suspension(office):
     await office.ask("person_suspend", who="Bob")
     addition = AddTunnelPeerV4("wg0", "laptop", new_key(), ("10.77.0.9/32",))
 
-    late = add_device(
-        office.tunnels, AddDeviceOfPerson(addition, Identity(ISSUER, "bob"), "Bob"), 0
+    late = refusing(
+        add_device, office.tunnels, AddDeviceOfPerson(addition, Identity(ISSUER, "bob"), "Bob"), 0
     )
 
     assert isinstance(late, Refusal)

@@ -245,7 +245,7 @@ async def test_an_upstream_behind_a_device_that_expires_is_warned_of_beforehand(
 
     assert f"{address} through resolver, and loses it when that device expires" in warning
     assert (await office.tunnel("dns"))["warnings"] == [warning]
-    assert "warnings" not in await office.tunnel("set", name="resolver", owner="IT")
+    assert "warnings" not in await office.tunnel("set", name="resolver", group="servers")
     await office.tunnel("set", name="resolver", unset=["expires"])
     assert (await office.tunnel("dns"))["warnings"] == []
 

@@ -1,4 +1,4 @@
-"""A leaver's device that only a label or an old file knows of must not pass unnoticed."""
+"""A leaver's device that only an old file knows of must not pass unnoticed."""
 
 import pytest
 
@@ -7,25 +7,6 @@ from tests.hub.actions.office import new_key
 from tests.hub.actions.restoring import access, restore_as_0_10, save
 
 pytestmark = pytest.mark.slow
-
-
-async def test_a_suspension_names_the_working_devices_with_the_leavers_label(office):
-    for name in ("Bob", "Ivy"):
-        await office.ask("person_add", name=name)
-    for name in ("own", "phone", "handed-on", "disabled"):
-        await office.tunnel("add", name=name, public_key=new_key())
-        await office.label(name, "bob")
-    await office.ask("person_assign", service="wg0", name="own", who="Bob")
-    await office.ask("person_assign", service="wg0", name="handed-on", who="Ivy", keep_key=True)
-    await office.tunnel("disable", name="disabled")
-    await (await office.sign_in("bob")).add_device("namesakes")
-    people = (await office.ask("person_list", search="Bob"))["people"]
-    [bob] = [each["id"] for each in people if each["issuer"] is None]
-
-    assert not (await office.ask("person_show", who=bob))["left_open"]
-    suspended = await office.ask("person_suspend", who=bob)
-
-    assert list(suspended["left_open"]) == ["handed-on", "phone"]
 
 
 async def give_to_a_leaver(office):

@@ -4,10 +4,9 @@ from random import Random
 
 import pytest
 
-from nefia.hub.people import claim_mapping
 from nefia.state.commands import VouchForPerson
 from nefia.state.records import Identity
-from tests.hub.actions.office import ISSUER, OPENID, leader_of, refused, restrict, store_as_0_9
+from tests.hub.actions.office import ISSUER, OPENID, refused, restrict
 
 pytestmark = pytest.mark.slow
 
@@ -59,29 +58,25 @@ async def test_a_rollback_leaves_nobody_with_the_default(office):
 async def test_a_device_before_the_first_sign_in_frees_nobody(office):
     await restrict(office)
     await office.ask("person_add", name="Bob", subject="bob")
-    await (await office.invite("phone", person="bob")).use()
+    await (await office.invite_as_0_10("phone", owner="", invitee=Identity(ISSUER, "bob"))).use()
     assert await reach_of(await office.sign_in("bob", "it")) == [[]]
 
 
 async def ungrouped_person(office):
     """Return somebody whom 0.4.0 has left without a group, although he matches no entry."""
-    with pytest.MonkeyPatch.context() as patch:
-        store_as_0_9(patch)
-        await restrict(office)
-        office.configure(staff=STAFF)
-        await (await office.sign_in("bob", "intern")).add_device("phone")
-        await leader_of(office).replica.change(VouchForPerson(Identity(ISSUER, "bob"), "Bob", ""))
-    await claim_mapping.record(leader_of(office), office.tunnels_of(leader_of(office)))
-    return await office.sign_in("bob", "intern")
+    await restrict(office)
+    office.configure(staff=STAFF)
+    bob = await office.sign_in("bob", "intern")
+    await bob.add_device("phone")
+    await office.commit(VouchForPerson(Identity(ISSUER, "bob"), "Bob", "", ("intern",)))
+    return bob
 
 
-async def test_an_ungrouped_person_keeps_the_default_until_the_first_match(office):
+async def test_an_ungrouped_person_keeps_the_default_until_the_next_sign_in(office):
     bob = await ungrouped_person(office)
-    await bob.add_device("laptop")
-    assert await reach_of(bob) == [[], EVERYTHING], "only the old device has the default"
-    await office.sign_in("bob", "contractor", "intern")
+    assert await reach_of(bob) == [EVERYTHING]
     await office.sign_in("bob", "intern")
-    assert await reach_of(bob) == [[]] * 2
+    assert await reach_of(bob) == [[]]
 
 
 async def test_a_fallback_applies_to_all_who_match_nothing(office):

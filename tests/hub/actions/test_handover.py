@@ -23,7 +23,7 @@ PAYROLL = "10.99.0.20 (payroll) on 443/tcp"
 
 
 async def with_laptop(office, group="finance", **settings) -> str:
-    """Return the key of Lea's laptop, which has a group of its own. Ivy has no group."""
+    """Return the key of Lea's laptop. She has its group, and Ivy has none."""
     await office.tunnel("access_apply", policy=POLICY)
     await office.tunnel(
         "add", name="laptop", public_key=(key := new_key()), group=group, **settings
@@ -48,25 +48,24 @@ async def openings(office) -> list[str]:
     return [each["detail"] for each in events if each["code"] == "access_opened"]
 
 
-@pytest.mark.parametrize(("who", "whom"), [("Ivy", "laptop of Ivy"), ("", "laptop")])
-async def test_a_device_keeps_its_group_and_if_asked_its_key_and_says_so(office, who, whom):
-    key = await with_laptop(office)
-    await office.ask("person_suspend", who="Lea")
+async def test_a_machine_that_brings_its_group_to_a_guest_says_so(office):
+    await with_laptop(office)
+    await office.tunnel("add", name="pc", public_key=(key := new_key()), group="finance")
 
-    given = await give(office, who, keep_key=True)
+    given = await office.ask("person_assign", service="wg0", name="pc", who="Ivy", keep_key=True)
 
     assert access(office)[key][0] == {"10.99.0.0/24", "10.99.0.20/32"}
     assert given["handover"] == {
-        "former_person": "Lea",
+        "former_person": None,
         "is_former_active": False,
         "keeps_key": True,
-        "own_group": "finance",
+        "own_group": None,
         "is_device_inactive": False,
-        "may_be_in_use": False,
+        "may_be_in_use": True,
     }
     assert "10.99.0.20/32" in [rule["to"] for rule in given["may_reach"]]
-    assert opened(given) == [(whom, PAYROLL)]
-    assert (await openings(office))[-1] == f"a change in wg0 opens {PAYROLL} to {whom}, in finance"
+    assert opened(given) == [("pc of Ivy", PAYROLL)]
+    assert (await openings(office))[-1].endswith(f"opens {PAYROLL} to pc of Ivy, in finance")
 
 
 async def test_group_and_key_end_in_the_commit_that_gives_the_device_away(office):
@@ -85,7 +84,7 @@ async def test_group_and_key_end_in_the_commit_that_gives_the_device_away(office
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(type(machine), "apply", watching)
-        given = await give(office, "Ivy", drop_group=True, end_key=True)
+        given = await give(office, "")
 
     assert seen == {False}
     peer = given["peer"]
@@ -103,39 +102,14 @@ async def test_group_and_key_end_in_the_commit_that_gives_the_device_away(office
     assert access(office)[new][0] == set()
 
 
-async def test_the_options_work_after_the_device_was_given_away_without_them(office):
+async def test_a_kept_key_can_be_ended_later(office):
     key = await with_laptop(office)
-    await give(office, "Ivy", keep_key=True)
 
-    ended = await give(office, "Ivy", end_key=True)
+    ended = await give(office, "Lea", end_key=True)
+
     assert ended["changed"]
     assert not opened(ended)
     assert key not in access(office)
-    dropped = await give(office, "Ivy", drop_group=True)
-    assert dropped["changed"]
-    assert dropped["peer"]["group"] == "(lost)"
-
-
-@pytest.mark.parametrize(
-    ("who", "is_disabled", "former"),
-    [("Gina Roe", False, None), ("Gina Roe", True, "laptop"), ("Tom", False, "laptop")],
-    ids=["its owner", "its owner, while it is disabled", "somebody else"],
-)
-async def test_a_guest_is_no_former_user_if_their_working_device_goes_to_its_owner(
-    office, who, is_disabled, former
-):
-    await (await office.invite_as_0_10("laptop", owner="Gina Roe")).use(key := new_key())
-    if is_disabled:
-        await office.tunnel("disable", name="laptop")
-
-    rows = [{"device": "laptop", "person": who}]
-    preview = await office.ask("person_assign_many", service="wg0", assignments=rows, dry_run=True)
-
-    [result] = preview["results"]
-    assert result["handover"]["former_person"] == former
-    if former is None:
-        await office.ask("person_assign_many", service="wg0", assignments=rows)
-        assert key in access(office)
 
 
 async def test_a_retry_ends_no_second_key(office):
@@ -159,28 +133,26 @@ async def test_a_refused_handover_ends_nothing(office):
     assert (await office.peer(key))["group"] == "finance"
 
 
-ROW = {"device": "laptop", "person": "Newcomer", "keep_key": True}
-MANY = {"service": "wg0", "assignments": [ROW]}
-ON_LAPTOP = {"service": "wg0", "name": "laptop"}
+ON_PC = {"service": "wg0", "name": "pc"}
+ROW = {"device": "laptop", "person": "Fay", "end_key": True}
 
 
 @pytest.mark.parametrize(
-    ("own_group", "persons_group", "action", "params"),
+    ("action", "params"),
     [
-        ("staff", "", "person_set", {"who": "Lea", "group": "finance"}),
-        ("finance", "staff", "person_set", {"who": "Lea", "unset": ["group"]}),
-        ("staff", "", "person_set", {"who": "Ivy", "group": "finance"}),
-        ("staff", "", "tunnel_set", {**ON_LAPTOP, "group": "finance"}),
-        ("finance", "staff", "person_assign", {**ON_LAPTOP, "who": "Ivy", "keep_key": True}),
-        ("finance", "staff", "person_assign_many", MANY),
+        ("person_set", {"who": "Lea", "group": "finance"}),
+        ("person_set", {"who": "Ivy", "group": "finance"}),
+        ("tunnel_set", {**ON_PC, "group": "finance"}),
+        ("tunnel_set", {**ON_PC, "owner": "Fay", "keep_key": True}),
+        ("person_assign", {**ON_PC, "who": "Fay", "keep_key": True}),
+        ("person_assign_many", {"service": "wg0", "assignments": [ROW]}),
     ],
 )
-async def test_a_dry_run_names_what_the_change_then_opens(
-    office, own_group, persons_group, action, params
-):
-    await with_laptop(office, own_group)
-    if persons_group:
-        await office.ask("person_set", who="Lea", group=persons_group)
+async def test_a_dry_run_names_what_the_change_then_opens(office, action, params):
+    await with_laptop(office, "staff")
+    await office.tunnel("add", name="pc", public_key=new_key())
+    await office.ask("person_add", name="Fay")
+    await office.ask("person_set", who="Fay", group="finance")
     told = len(await openings(office))
     before = office.tunnels.digest()
 
@@ -284,11 +256,11 @@ async def test_the_first_policy_is_described_by_what_it_has_written(office, monk
     ("action", "params"),
     [
         ("person_set", {"who": "Lea", "group": "finance"}),
-        ("tunnel_set", {**ON_LAPTOP, "group": "finance"}),
+        ("tunnel_set", {"service": "wg0", "name": "laptop", "group": "finance"}),
     ],
 )
 async def test_a_retry_tells_the_gain_of_its_first_attempt(office, action, params):
-    await with_laptop(office, "staff")
+    await with_laptop(office, "")
     await office.ask(action, **params, request_id="once")
 
     again = await office.ask(action, **params, request_id="once")

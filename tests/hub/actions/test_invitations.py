@@ -56,7 +56,7 @@ async def test_a_link_adds_its_peer_once_and_then_tells_only_whether_it_has_conn
     with refused("signed_out"):
         await anna("show", name="anna")
     assert await anna.use(public_key) == handout
-    assert (await three.history())[1:] == [
+    assert (await three.history())[2:] == [
         ("anna of wg0 is added: 10.77.0.4/32", "anna (invited) on n1")
     ]
     await three.tunnel("remove", name="anna")

@@ -49,13 +49,12 @@ async def test_a_leaving_administrator_keeps_nothing(office):
 
 async def test_an_assignment_does_not_hide_who_has_seen_a_key(office):
     eve, ada = await office.sign_in("eve", "it"), await office.admin()
-    phone = (await eve.add_device("phone"))["name"]
     await eve("add", name="spare", public_key=new_key())
     await office.tunnel("add", name="imported", public_key=new_key())
     await office.sign_in("bob")
-    for name in (phone, "spare", "imported"):
+    for name in ("spare", "imported"):
         await ada("assign", name=name, who="bob", keep_key=True)
-    assert (await office.ask("person_remove", who="eve"))["admitted"] == [phone, "spare"]
+    assert (await office.ask("person_remove", who="eve"))["admitted"] == ["spare"]
     assert (await office.ask("person_remove", who="ada"))["admitted"] == ["imported"]
 
 
@@ -93,7 +92,7 @@ async def test_a_second_device_escapes_nothing(office):
 async def test_the_portal_only_suspends_the_owner_of_a_routed_peer(office):
     ada, bob = await office.admin(), await office.sign_in("bob")
     router = await bob.add_device("router")
-    await office.tunnel("set", name=router["name"], allowed_ips=["192.168.9.0/24"])
+    await office.set_as_0_10(router["name"], allowed_ips=("192.168.9.0/24",))
     for verb in ("remove", "set", "resume"):
         with refused("routed"):
             await ada(f"{verb}_person", who="bob")
@@ -108,8 +107,8 @@ async def test_routing_a_network_brings_back_no_lost_group(office):
     invited = await (await office.invite("spare", person="bob")).use()
     await office.recheck("bob", "contractor")
     for number, each in enumerate((own, invited)):
-        routed = await office.tunnel("set", name=each["name"], allowed_ips=[f"10.9.{number}.0/24"])
-        assert routed["peer"]["group"] == LOST
+        await office.set_as_0_10(each["name"], allowed_ips=(f"10.9.{number}.0/24",))
+        assert (await office.peer(each["name"]))["group"] == LOST
 
 
 async def test_an_administrator_cannot_shed_a_device(office):
@@ -120,7 +119,7 @@ async def test_an_administrator_cannot_shed_a_device(office):
 
 async def test_a_suspension_holds_in_the_file_of_another_tunnel(office):
     await office.tunnel("add", name="laptop", public_key=ELSEWHERE)
-    await office.ask("person_add", name="Bob", subject="bob")
+    await office.sign_in("bob")
     await office.ask("person_assign", service="wg0", name="laptop", who="bob", keep_key=True)
     assert len((await (await office.sign_in("bob"))("devices"))["devices"]) == 1
     await office.ask("person_suspend", who="bob")

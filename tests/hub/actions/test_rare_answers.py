@@ -54,7 +54,7 @@ async def test_a_suspended_person_of_a_former_issuer_can_be_deleted(office):
 
 
 async def test_a_person_without_room_gets_no_link(office, monkeypatch):
-    await office.ask("person_add", name="Eve", subject="eve")
+    await office.sign_in("eve")
     admin = await office.admin()
     monkeypatch.setattr(People, "has_room", lambda *_: False)
     with refused("no_room"):

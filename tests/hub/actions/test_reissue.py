@@ -58,9 +58,7 @@ async def test_the_link_ends(office, change):
         case "assign":
             await office.ask("person_add", name="gina")
             for who in ("", "gina"):
-                await office.ask(
-                    "person_assign", service="wg0", name="gina", who=who, keep_key=True
-                )
+                await office.ask("person_assign", service="wg0", name="gina", who=who, end_key=True)
         case "suspend":
             await office.ask("person_suspend", who="gina")
             await office.ask("person_resume", who="gina")

@@ -59,12 +59,12 @@ async def test_the_persons_own_last_day_is_enough(office, door):
 @every_door
 async def test_an_invitation_without_a_group_is_refused_beside_a_narrower_one(office, door):
     await restrict(office)
-    await office.invite("vic", group="contractors")
+    await office.invite_as_0_10("vic", owner="", group="contractors")
 
-    with pytest.raises(Conflict, match="phone may reach more") as raised:
+    with refused("bound") as raised:
         await door(office)
 
-    assert raised.value.hint.endswith("--group contractors")
+    assert "--group contractors" in raised.value.hint
     assert not (await door(office, group="contractors"))["excesses"]
 
 
@@ -142,6 +142,8 @@ async def with_own_laptop(office, **settings):
     office.configure(groups=(("staff", "office"),), devices=5)
     bob = await office.sign_in("bob")
     await bob("add_device", name="laptop", public_key=(key := new_key()))
+    if group := settings.pop("group", ""):
+        await office.set_as_0_10(key, group=group)
     await office.tunnel("set", name=key, **settings)
     return bob, key
 

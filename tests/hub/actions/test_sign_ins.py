@@ -34,7 +34,7 @@ WITHOUT_SECRET = {
 OF_LINKS = {"invitation", "use_invitation", "link", "use_link"}
 OF_STAFF = {"me", "sign_out", "devices", "add_device", "show", "rotate", "remove"}
 CHANGES_OF_A_PEER = {
-    "set": {"owner": "Eve"},
+    "set": {"group": "office"},
     "rename": {"new_name": "other"},
     "disable": {},
     "enable": {},
@@ -120,10 +120,10 @@ async def test_each_action_needs_its_kind_of_secret(office):
 
 async def test_an_administrator_manages_a_peer_and_the_history_names_the_person(office):
     ada, first, second = await office.admin("Ada L."), new_key(), new_key()
-    added = await ada("add", name="anna", public_key=first, owner="Anna", expires="1h")
+    added = await ada("add", name="anna", public_key=first, expires="1h")
     assert await ada("add", name="anna", public_key=first, expires="2h") == added
     changed = await ada("set", name="anna", group="guests", unset=["expires"])
-    assert (changed["device"]["peer"]["owner"], changed["in_effect"]) == ("Anna", True)
+    assert (changed["device"]["peer"]["group"], changed["in_effect"]) == ("guests", True)
     assert (await ada("groups"))["groups"] == ["contractors", "guests", "office"]
     rotated = await ada("rotate", name=first, public_key=second)
     assert (rotated["addresses"], rotated["expires_at"]) == (added["addresses"], None)
@@ -161,7 +161,6 @@ async def test_the_list_has_connected_peers_first(office):
     [
         ("bad_name", {"name": "a b"}),
         ("bad_group", {"group": "a b"}),
-        ("bad_owner", {"owner": "a\nb"}),
         ("name_taken", {"name": "printer"}),
     ],
 )
@@ -170,7 +169,9 @@ async def test_what_an_administrator_types_is_checked(office, reason, params):
     with refused(reason):
         await ada("add", public_key=new_key(), **asked)
     with refused("bad_device_group" if "group" in params else reason):
-        await ada("invite_person", new_person=asked.pop("owner", "Anna"), **asked)
+        await ada("invite_person", new_person="Anna", **asked)
+    with refused("bad_owner"):
+        await ada("invite_person", name="anna", new_person="a\nb")
 
 
 async def test_people_cannot_be_moved_to_a_group_without_a_name(office):
@@ -198,7 +199,7 @@ async def test_the_portal_leaves_routed_networks_and_other_tunnels_alone(office)
                     await ada(action, name=public_key, **params)
     with refused("key_known"):
         await ada("add", name="other", public_key=site)
-    await ada("add", name="site", public_key=site, owner="Eve")
+    await ada("add", name="site", public_key=site, group="office")
     assert office.tunnels.digest() == before
 
 
@@ -222,7 +223,7 @@ async def test_a_router_that_another_tunnel_has_too_is_not_disabled(office):
 async def test_staff_do_not_disable_a_router_of_their_own(office):
     bob = await office.sign_in("bob")
     name = (await bob.add_device("router"))["name"]
-    await office.tunnel("set", name=name, allowed_ips=["10.77.0.20/32", "192.168.9.0/24"])
+    await office.set_as_0_10(name, allowed_ips=("10.77.0.20/32", "192.168.9.0/24"))
     with refused("not_allowed"):
         await bob("disable", name=name)
 
@@ -235,7 +236,7 @@ async def test_a_broken_file_of_another_tunnel_does_not_prevent_a_disable(office
 async def test_a_rotation_makes_a_new_preshared_key_that_nobody_else_reads(office):
     ada, other, public_key = await office.admin(), await office.admin("eve"), new_key()
     with refused("in_file"):
-        await ada("set", name="printer", owner="Eve")
+        await ada("set", name="printer", group="office")
     rotated = await ada("rotate", name="printer", public_key=public_key)
     assert "<as before>" not in rotated["config"]
     assert key("preshared") not in rotated["config"]

@@ -10,7 +10,6 @@ DETAIL |= {
     "admitted": ["auditor"],
     "admitted_count": 3,
     "in_effect": False,
-    "same_owner": ["tablet"],
 }
 
 HUB = {"service": "wg0", "public_key": "H=", "endpoint": "hub:7", "networks": ["10.0.0.0/24"]}

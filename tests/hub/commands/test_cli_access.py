@@ -229,17 +229,15 @@ def test_a_dry_run_of_another_group_names_the_gain(tmp_path, command):
     assert [each.params.dry_run for each in fake.requests] == [True]
 
 
-def test_a_handover_says_what_the_device_keeps(tmp_path):
-    kept = {"former_person": "Lea", "is_former_active": False, "keeps_key": True}
-    answer = ADDED | {"handover": kept | {"own_group": "finance"}}
+def test_a_handover_says_how_the_device_gets_a_new_file(tmp_path):
+    left = {"former_person": "Lea", "is_former_active": False, "keeps_key": False}
+    answer = ADDED | {"handover": left | {"own_group": None}}
     with FakeDaemon(tmp_path, person_assign=answer) as fake:
         said = " ".join(run("person", "unassign", "a").stderr.split())
         assert sent(fake) == {"who": ""}
         run("person", "unassign", "a", "--drop-group", "--end-key")
         assert sent(fake) == {"who": "", "drop_group": True, "end_key": True}
-    assert "a keeps its own group finance" in said
-    assert "a keeps its key, so a copy that Lea has of its file works too" in said
-    assert "run: nefia person unassign a --end-key" in said
+    assert "nefia tunnel reissue a" in said
 
 
 def test_a_list_that_is_assigned_again_says_that_its_options_come_too_late(tmp_path):

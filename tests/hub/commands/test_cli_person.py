@@ -13,7 +13,6 @@ def test_a_removal_names_what_it_leaves(tmp_path):
     with FakeDaemon(tmp_path, person_remove=DETAIL):
         result = run("person", "remove", "Bob")
     assert "do not end with them: auditor and 2 more." in result.stdout
-    assert "same owner, but do not end with them: tablet." in result.stdout
     assert "has not applied this yet" in result.stderr
     assert "never assigned to them stays" in result.stderr
 
@@ -24,7 +23,9 @@ def test_a_leavers_labelled_device_fails_the_command(tmp_path, command):
     with FakeDaemon(tmp_path, **{f"person_{command}": answer}):
         result = run("person", command, "Bob")
     assert result.exit_code == 1
-    assert "that person: tablet" in " ".join(result.stderr.split())
+    said = " ".join(result.stderr.split())
+    assert "tablet" in said
+    assert "nefia tunnel set DEVICE --unset owner" in said
 
 
 def test_a_limit_of_0_is_set_and_empty_values_are_unset(tmp_path):
@@ -62,22 +63,6 @@ def test_a_list_is_checked_before_it_is_assigned(tmp_path, options, dry_runs):
     [asked] = fake.requests[0].params.assignments
     assert (asked.device, asked.person) == ("laptop", "Roe, Zoe")
     assert "sales -> (lost)" in result.stdout
-
-
-@pytest.mark.parametrize("has_leaver", [False, True])
-def test_keeping_the_keys_of_an_import_revives_no_leavers(tmp_path, has_leaver):
-    kept = {"former_person": None, "is_former_active": False, "keeps_key": True, "own_group": None}
-    used = {"device": "laptop", "problem": "choose", "handover": kept | {"may_be_in_use": True}}
-    ended = kept | {"former_person": "Lea", "keeps_key": False}
-    other = ASSIGNED | {"device": "pc", "handover": ended if has_leaver else kept}
-    answers = iter([[used, other], [ASSIGNED, other], [ASSIGNED, other]])
-    (file := tmp_path / "list.csv").write_text("laptop,Zoe\npc,Zoe\n")
-
-    with FakeDaemon(tmp_path, person_assign_many=lambda _: {"results": next(answers)}) as fake:
-        result = run("person", "assign-many", str(file), "--keep-key")
-
-    assert ("keep the keys of pc" in result.stderr) == has_leaver
-    assert fake.requests[-1].params.dry_run == has_leaver
 
 
 def test_a_list_with_a_problem_is_not_assigned(tmp_path):
@@ -157,8 +142,11 @@ def test_an_interrupted_long_list_says_how_far_it_has_got(tmp_path):
     assert "nothing was changed" not in result.stderr.lower()
 
 
-def test_a_last_day_or_group_fails_if_a_labelled_device_escapes_it(tmp_path):
-    with FakeDaemon(tmp_path, person_set=DETAIL | {"left_open": ["tablet"], "in_effect": True}):
-        assert run("person", "set", "Bob", "--expires", "7d").exit_code == 1
-        assert run("person", "set", "Bob", "--group", "guests").exit_code == 1
-        assert run("person", "set", "Bob", "--device-limit", "2").exit_code == 0
+def test_a_merge_asks_unless_it_is_a_dry_run(tmp_path):
+    with FakeDaemon(tmp_path, person_merge=DETAIL | {"in_effect": True}) as fake:
+        assert run("person", "merge", "Bobby", "Bob").exit_code != 0
+        assert not fake.requests
+        for option in ("--dry-run", "--yes"):
+            assert run("person", "merge", "Bobby", "Bob", option).exit_code == 0
+    asked = [(it.params.who, it.params.into, it.params.dry_run) for it in fake.requests]
+    assert asked == [("Bobby", "Bob", True), ("Bobby", "Bob", False)]

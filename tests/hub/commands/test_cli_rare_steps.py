@@ -196,24 +196,22 @@ def handover(**fields):
     return Handover(**usual | fields)
 
 
-def test_a_device_that_nobody_has_used_changes_hands_quietly(capsys):
-    regrouping.note_handover("laptop", "anna", handover())
+def test_a_device_that_keeps_its_key_changes_hands_quietly(capsys):
+    regrouping.note_handover("laptop", handover())
     assert capsys.readouterr().err == ""
 
 
 @pytest.mark.parametrize("dry_run", [True, False])
-def test_a_list_of_assignments_names_each_key_that_a_former_user_keeps(
-    monkeypatch, capsys, dry_run
-):
+def test_a_list_of_assignments_names_each_key_that_ends(monkeypatch, capsys, dry_run):
     monkeypatch.setattr(person_assign_many, "show_data", lambda _: True)
     results = [
-        Mock(device="laptop", problem="", person_id="a", handover=handover(former_person="Bob")),
+        Mock(device="laptop", problem="", person_id="a", handover=handover(keeps_key=False)),
         Mock(device="imported", problem="", person_id="a", handover=handover(may_be_in_use=True)),
     ]
     answer = Mock(results=results, regroupings=(), may_reach={})
     person_assign_many._report(answer, dry_run=dry_run, has_options=False)
     said = capsys.readouterr().err
-    assert "laptop keeps its key, so a copy that Bob has" in said
+    assert "nefia tunnel reissue laptop" in said
     assert "imported" not in said
     assert (person_assign_many.AS_IF_DONE in said) == dry_run
 

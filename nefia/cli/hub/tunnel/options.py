@@ -144,6 +144,13 @@ _client_options = _all_of(
     ),
 )
 
+namesake_option = click.option(
+    "--namesake",
+    "is_namesake",
+    is_flag=True,
+    help="A new --owner is somebody else than the people with a similar name.",
+)
+
 holder_options = _all_of(
     click.option(
         "--person",
@@ -151,18 +158,13 @@ holder_options = _all_of(
         metavar="WHO",
         help="Whose device it is: an id, a name or a subject.",
     ),
-    click.option(
-        "--namesake",
-        "is_namesake",
-        is_flag=True,
-        help="A new --owner is somebody else than the people with a similar name.",
-    ),
+    namesake_option,
 )
 
 profile_options = _all_of(
     period_option("--expires", "The peer expires after this long, such as 8h or 30d, or never."),
     click.option("--owner", metavar="TEXT", help="Whose device it is."),
-    click.option("--group", metavar="NAME", help="The peer's group."),
+    click.option("--group", metavar="NAME", help="A machine's group, or that of its person."),
 )
 
 peer_options = _all_of(

@@ -4,17 +4,24 @@ from typing import Any
 
 import click
 from msgspec import to_builtins
-from msgspec.structs import replace
 
 from nefia.api.hub import tunnels as api
 from nefia.api.hub.plain_settings import plain_settings
 from nefia.base.text import format_days, ip_of
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
-from nefia.cli.hub.regrouping import DRY_RUN, dry_run_option, note_regroupings, same_hands_option
+from nefia.cli.hub.regrouping import (
+    DRY_RUN,
+    dry_run_option,
+    end_key_option,
+    keep_key_option,
+    note_handover,
+    note_regroupings,
+)
 from nefia.cli.hub.tunnel.checks import check_name_servers
 from nefia.cli.hub.tunnel.handout import note_pitfalls
 from nefia.cli.hub.tunnel.options import (
     NEVER,
+    namesake_option,
     peer_argument,
     peer_options,
     period_option,
@@ -73,7 +80,9 @@ def _described(peer: api.Peer) -> str:
 )
 @click.option("--renews", is_flag=True, help="Its person's sign-ins set its expiry again.")
 @click.option("--file-updated", is_flag=True, help="Its file was corrected, and is not outdated.")
-@same_hands_option
+@keep_key_option
+@end_key_option
+@namesake_option
 @dry_run_option
 @changing
 @pass_setup
@@ -81,10 +90,10 @@ def set_peer(setup: Setup, /, allowed_ips: tuple[str, ...] | None, **asked: Any)
     """Change the given settings of a peer, and keep all others.
 
     A list replaces the former one, and an empty list such as --dns '' overrides the default.
+    --owner is nefia person assign for the guest with exactly that name or address, who may be new.
     """
     request = api.TunnelSet(allowed_ips=allowed_ips or (), **asked)
-    options = {"dry_run": request.dry_run, "keep_key": request.keep_key}
-    if request == replace(api.TunnelSet(request.name, request.service), **options):
+    if not request.has_settings:
         raise click.UsageError("Give a setting to change, such as --expires 30d.")
     answer = setup.answer(request)
     peer = answer.result.peer
@@ -92,19 +101,21 @@ def set_peer(setup: Setup, /, allowed_ips: tuple[str, ...] | None, **asked: Any)
         show_data(answer)
         note_regroupings(answer.result.regroupings or ())
         note_access(answer.result)
+        note_handover(peer.name, answer.result.handover)
         note(DRY_RUN)
         return
     summary = _described(peer)
     if not answer.result.changed:
         summary += " Nothing was changed."
     show(answer, summary)
+    note_handover(peer.name, answer.result.handover)
     unset_in_file = set(request.unset) & set(api.Client.__struct_fields__)
     in_file = request.client or allowed_ips or unset_in_file
     if answer.result.changed and in_file and not request.file_updated:
         note(f"Update the client's configuration too: nefia tunnel show {peer.name} prints it.")
     if request.client and request.client.routes:
         note_pitfalls(ClientFile.of(describe_hub(setup, request.service), peer.client))
-    if peer.person and (request.group or request.expires):
+    if peer.person and request.expires:
         note(
             f"To bind all devices of its owner, later ones too, use nefia person set {peer.person}."
         )

@@ -1,4 +1,4 @@
-"""A former user's old file against each change of name, on real daemons with real WireGuard."""
+"""A former user's old file against each change of hands, on real daemons with real WireGuard."""
 
 import json
 import shlex
@@ -57,47 +57,37 @@ class Desk:
 
 def a_loaner_whose_file_was_never_used(desk: Desk) -> None:
     desk.hands_out("loaner-1")
-    desk.does("tunnel set loaner-1 --owner Bob")
-    desk.fails("tunnel set loaner-1 --owner Carl", "Bob may have a copy")
-    desk.fails("tunnel set loaner-1 --unset owner", "Bob may have a copy")
+    desk.fails("tunnel set loaner-1 --owner Bob", "--keep-key")
+    desk.does("tunnel set loaner-1 --owner Bob --keep-key")
+    desk.fails("tunnel set loaner-1 --owner Carl", "--end-key")
+    desk.fails("tunnel set loaner-1 --owner Carl --keep-key", "nefia person merge")
     desk.sees_it_work()
-    desk.does("person add Carl")
-    desk.does("person assign Carl loaner-1 --end-key")
+    desk.does("tunnel set loaner-1 --owner Carl --end-key")
     desk.does("tunnel rotate loaner-1")
     assert not desk.old_file_works()
 
 
-def a_leaver_who_is_only_a_label(desk: Desk) -> None:
-    desk.does("person add Hanna")
-    desk.hands_out("pc-20")
-    desk.does("tunnel set pc-20 --owner Hanna")
-    desk.fails("person set Hanna --group guests", "pc-20")
-    desk.fails("person delete Hanna --yes", "pc-20")
-    desk.fails("person remove Hanna", "pc-20")
+def one_human_with_two_entries(desk: Desk) -> None:
+    desk.hands_out("pc-20 --owner Hanni")
+    desk.does("person add Johanna")
+    desk.does("person merge Hanni Johanna --yes")
     desk.sees_it_work()
-    desk.does("tunnel disable pc-20")
-    desk.does("person delete Hanna --yes")
-    desk.fails("tunnel set pc-20 --owner Ivo", "Hanna may have a copy")
-    desk.fails("tunnel enable pc-20", "only a label")
-    desk.fails("tunnel add pc-21 --owner Hanna", "is suspended")
+    desk.does("person remove Johanna")
+    desk.fails("tunnel add pc-21 --owner Hanni", "is known already")
     assert not desk.old_file_works()
 
 
-def a_leaver_who_is_only_a_login(desk: Desk) -> None:
+def a_machine_that_is_named_like_a_leaver(desk: Desk) -> None:
     desk.does("person add 'Yara Nix'")
-    desk.does("tunnel add pc-30")
-    desk.does("tunnel set pc-30 --owner ynix@example.com")
     desk.hands_out("yaras-phone")
-    desk.fails("person remove 'Yara Nix'", "pc-30")
-    desk.does("tunnel remove pc-30")
     desk.does("person remove 'Yara Nix'")
-    desk.sees_it_work()  # It is a machine, whatever its name.
+    desk.sees_it_work()
 
 
 def an_expired_loaner(desk: Desk) -> None:
     desk.hands_out("tim --owner Tim --expires 1s")
     desk.sees_it_expire("tim")
-    desk.fails("tunnel set tim --expires 7d --owner Uwe", "Tim may have a copy")
+    desk.fails("tunnel set tim --owner Uwe --keep-key", "--end-key")
     assert not desk.old_file_works()
     desk.does("tunnel set tim --expires 7d")  # Tim stays longer.
     desk.sees_it_work()
@@ -118,11 +108,11 @@ def an_expired_guest(desk: Desk) -> None:
     assert not desk.old_file_works()
 
 
-def test_no_change_of_name_lets_a_former_users_file_in(site: Site):
+def test_no_change_of_hands_lets_a_former_users_file_in(site: Site):
     desk = Desk(site)
     a_loaner_whose_file_was_never_used(desk)
-    a_leaver_who_is_only_a_label(desk)
-    a_leaver_who_is_only_a_login(desk)
+    one_human_with_two_entries(desk)
+    a_machine_that_is_named_like_a_leaver(desk)
     an_expired_loaner(desk)
     an_expired_guest(desk)
 

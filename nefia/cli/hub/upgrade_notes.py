@@ -1,0 +1,82 @@
+"""Names, for `config check`, the peers and invitations that need a look before an upgrade."""
+
+from base64 import b64decode
+
+from nefia.api.cluster import SnapshotRecords
+from nefia.api.hub.grants import Invitation, TunnelInvitations
+from nefia.api.hub.people import LOST
+from nefia.api.hub.tunnels import TunnelList
+from nefia.base.errors import NefiaError
+from nefia.cli.framework import Setup
+from nefia.cli.hub.forwarding_steps import MARK
+from nefia.cli.old_daemon import status_before_upgrade
+from nefia.cli.paging import all_pages
+from nefia.cli.snapshot import named
+lazy from nefia.config import Config
+lazy from nefia.config.schema.services import WireguardConfig
+lazy from nefia.state.codec import RECORDS
+lazy from nefia.state.records import Identity, TunnelPeer
+
+
+def notes_on_vpn(setup: Setup, config: Config) -> list[str]:
+    """Ask the daemon that has not been upgraded yet."""
+    tunnels = [each.name for each in config.services if isinstance(each, WireguardConfig)]
+    if not tunnels or status_before_upgrade(setup) is None:
+        return []
+    notes = _on_undone_peers(setup)
+    for service in tunnels:
+        try:
+            notes += _on_labels(setup, service) + _on_invitations(setup, service)
+        except NefiaError as error:
+            notes.append(f"nefia cannot tell whose the peers of {service} are: {error.message}.")
+    return notes
+
+
+def _on_labels(setup: Setup, service: str) -> list[str]:
+    peers = all_pages(setup, TunnelList(service=service), consistency="local").result.peers
+    names = [it.name for it in peers if it.owner and not it.person and it.state == "active"]
+    if not names:
+        return []
+    return [
+        f"{MARK} the owner of these peers of {service} is only a label: {named(names)}. After the "
+        "upgrade, nefia person suspend and remove exit with 1 while one of them works. Give each "
+        "to its user with nefia person assign, or clear its label with nefia tunnel set NAME "
+        "--unset owner --keep-key."
+    ]
+
+
+def _on_invitations(setup: Setup, service: str) -> list[str]:
+    asked = TunnelInvitations(service=service)
+    invitations = all_pages(setup, asked, consistency="local").result.invitations
+    names = [each.name for each in invitations if not each.replaces and _may_end(each)]
+    if not names:
+        return []
+    return [
+        f"{MARK} these invitations to {service} lack a group or a person: {named(names)}. The "
+        "upgrade may revoke them, so send them again afterwards."
+    ]
+
+
+def _may_end(invitation: Invitation) -> bool:
+    """See `migrations.lost_defaults`. Without a person, a guest is named after the device."""
+    has_stand_in = invitation.person == Identity.local(invitation.name).id
+    has_label = invitation.owner not in (None, invitation.person_name)
+    return invitation.group_in_force == LOST or (has_stand_in and has_label)
+
+
+def _on_undone_peers(setup: Setup) -> list[str]:
+    """The `snapshot_records` of 0.10.0 has the peers too."""
+    try:
+        page = all_pages(setup, SnapshotRecords(), consistency="local").result
+    except NefiaError as error:
+        return [f"nefia cannot tell whether a restore has undone VPN peers: {error.message}."]
+    records = (RECORDS.decode(b64decode(each)) for each in page.records)
+    peers = (each for each in records if isinstance(each, TunnelPeer))
+    names = sorted(f"{each.name} of {each.service}" for each in peers if each.is_undone)
+    if not names:
+        return []
+    return [
+        f"{MARK} a restore has undone these VPN peers: {named(names)}. After the upgrade, no "
+        "restore brings them back. If you need them, first restore a snapshot that has them, or "
+        "later add each with nefia tunnel add --public-key."
+    ]

@@ -1,0 +1,399 @@
+"""A key has one holder: a device that leaves a person loses its key, and takes no group along."""
+
+import pytest
+import trio
+
+from nefia.admin.actions.context import Context
+from nefia.base.errors import Conflict, InvalidArgument, NotFound
+from nefia.hub.peers.lost_keys import is_ended_key
+from nefia.state.commands import ChangeTogether, GiveDevice
+from nefia.state.records import Identity
+from tests.hub.actions.office import new_key, refused, restrict, states
+from tests.hub.actions.restoring import access, without_kernel  # noqa: F401
+
+pytestmark = pytest.mark.slow
+
+
+async def add(office, name="laptop", **settings) -> str:
+    await office.tunnel("add", name=name, public_key=(key := new_key()), **settings)
+    return key
+
+
+async def group_of(office, name="laptop"):
+    return (await office.peer(name))["group"]
+
+
+async def person(office, who):
+    return (await office.ask("person_show", who=who))["person"]
+
+
+# Each door gives the laptop to Ivy, or to nobody.
+
+
+async def assign(office, who="Ivy", **options):
+    return await office.ask("person_assign", service="wg0", name="laptop", who=who, **options)
+
+
+async def unassign(office, **options):
+    await assign(office, who="", **options)
+
+
+async def set_owner(office, **options):
+    await office.tunnel("set", name="laptop", owner="Ivy", **options)
+
+
+async def assign_many(office, **options):
+    listed = [{"device": "laptop", "person": "Ivy", **options}]
+    await office.ask("person_assign_many", service="wg0", assignments=listed)
+
+
+async def in_portal(office, **options):
+    await (await office.admin())("assign", name="laptop", who="Ivy", **options)
+
+
+async def many_in_portal(office, **options):
+    listed = [{"device": "laptop", "person": "Ivy", **options}]
+    await (await office.admin())("assign_many", assignments=listed)
+
+
+TO_IVY = [assign, assign_many, in_portal, many_in_portal, set_owner]
+
+
+@pytest.fixture
+async def office(office):
+    await restrict(office)
+    await office.ask("person_add", name="Ivy")
+    return office
+
+
+@pytest.mark.parametrize("door", [*TO_IVY, unassign])
+async def test_a_working_device_leaves_its_person_only_without_its_key(office, door):
+    key = await add(office, owner="Lea", group="office")
+
+    for options in ({}, {"keep_key": True}):
+        with pytest.raises(Conflict) as raised:
+            await door(office, **options)
+        assert "--end-key" in f"{raised.value.message} {raised.value.hint}"
+    assert key in access(office)
+    await door(office, end_key=True)
+
+    assert key not in access(office)
+    assert is_ended_key((await office.peer("laptop"))["public_key"])
+    assert await group_of(office) == ("(lost)" if door is unassign else None)
+
+
+@pytest.mark.parametrize(
+    ("action", "params"),
+    [
+        ("person_suspend", {"who": "Lea"}),
+        ("person_set", {"who": "Lea", "expires": "1s"}),
+        ("tunnel_set", {"service": "wg0", "name": "laptop", "expires": "1s"}),
+        ("tunnel_disable", {"service": "wg0", "name": "laptop"}),
+    ],
+)
+async def test_a_device_that_is_shut_out_loses_its_key_unasked(office, action, params):
+    key = await add(office, owner="Lea")
+    await office.ask(action, **params)
+    await trio.sleep(3)
+
+    with refused("key_stays"):
+        await assign(office, keep_key=True)
+    preview = await assign(office, dry_run=True)
+    first = await assign(office, request_id="once")
+    again = await assign(office, request_id="once")
+    await office.tunnel("set", name="laptop", unset=["expires"])
+    await office.tunnel("enable", name="laptop")
+
+    assert key not in access(office)
+    assert not preview["handover"]["keeps_key"]
+    assert first["handover"] == preview["handover"]
+    assert again["peer"]["public_key"] == first["peer"]["public_key"]
+
+
+@pytest.mark.parametrize("door", TO_IVY)
+@pytest.mark.parametrize(("option", "label"), [("keep_key", "Ivy"), ("end_key", "Lars")])
+async def test_a_machine_needs_a_choice_whatever_its_label_says(office, door, option, label):
+    key = await add(office)
+    await office.label("laptop", label)
+
+    with pytest.raises(Conflict, match="may have a copy"):
+        await door(office)
+    await door(office, **{option: True})
+
+    assert (key in access(office)) == (option == "keep_key")
+    assert (await office.peer("laptop"))["owner"] == "Ivy"
+
+
+async def test_a_spare_without_a_file_needs_no_choice(office):
+    await add(office, owner="Lea")
+    await unassign(office, end_key=True)
+    assert (await assign(office))["peer"]["group"] is None
+
+
+async def test_a_key_cannot_be_kept_and_ended(office):
+    await add(office)
+    with pytest.raises(InvalidArgument):
+        await assign(office, keep_key=True, end_key=True)
+
+
+async def test_a_machine_that_gets_a_person_just_before_the_commit_keeps_no_key(
+    office, monkeypatch
+):
+    key = await add(office)
+    commit = Context.commit
+
+    async def after_another(self, command, *more):
+        if isinstance(command, ChangeTogether):
+            await commit(self, GiveDevice("wg0", key, Identity.local("Lea")), "")
+        return await commit(self, command, *more)
+
+    monkeypatch.setattr(Context, "commit", after_another)
+    with pytest.raises(Conflict):
+        await assign(office, keep_key=True)
+    assert (await office.peer("laptop"))["owner"] == "Lea"
+
+
+async def test_a_key_that_is_anothers_in_a_second_tunnel_is_not_kept(office):
+    key = await add(office)
+    await office.tunnel("add", service="wg1", name="other", public_key=key, owner="Lea")
+    with refused("key_stays"):
+        await assign(office, keep_key=True)
+
+
+async def test_an_owner_is_set_again_beside_other_settings_but_not_changed(office):
+    await add(office)
+    await office.tunnel("set", name="laptop", owner="Newcomer", keep_key=True)
+    assert not (await office.tunnel("set", name="laptop", owner="Newcomer"))["changed"]
+    await office.tunnel("set", name="laptop", owner="Newcomer", expires="1h")
+    with pytest.raises(InvalidArgument):
+        await set_owner(office, expires="1h", end_key=True)
+    assert (await states(office))["Newcomer"] == ("active", 1)
+
+
+# Each way asks for a group for Ivy's laptop.
+
+
+async def by_invitation(office, group):
+    await (await office.invite("laptop", person="Ivy", group=group)).use()
+
+
+async def by_portals_invitation(office, group):
+    await (await office.admin())("invite_person", name="laptop", person="Ivy", group=group)
+
+
+async def by_assignment(office, group):
+    await add(office, group=group)
+    await assign(office, keep_key=True)
+
+
+async def by_setting(office, group):
+    await add(office, person="Ivy")
+    await office.tunnel("set", name="laptop", group=group)
+
+
+async def by_portals_setting(office, group):
+    await add(office, person="Ivy")
+    await (await office.admin())("set", name="laptop", group=group)
+
+
+WAYS = [by_invitation, by_portals_invitation, by_assignment, by_setting, by_portals_setting]
+
+
+@pytest.mark.parametrize("way", WAYS)
+async def test_a_group_becomes_the_guests_and_binds_their_later_devices(office, way):
+    await way(office, "contractors")
+    await add(office, "phone", person="Ivy")
+
+    assert await group_of(office, "phone") == "contractors"
+    assert not any(it.group for it in office.tunnels.profiles.table.records.values())
+    assert not any(it.group for it in office.tunnels.grants.table.records.values())
+    events = (await office.ask("history", limit=1000))["events"]
+    of_people = [each["data"] for each in events if each["code"] == "person_changed"]
+    assert of_people[-1]["settings"] == ["group: contractors (was none)"]
+
+
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("other", ["group", "device", "invitation"])
+async def test_no_device_gets_another_group_than_its_persons_others(office, way, other):
+    if other == "group":
+        await office.ask("person_set", who="Ivy", group="contractors")
+    elif other == "device":
+        await add(office, "phone", person="Ivy")
+    else:
+        await office.invite("phone", person="Ivy")
+    ivy = await person(office, "Ivy")
+
+    with refused("bound") as raised:
+        await way(office, "office")
+
+    assert f"nefia person set {ivy['id']} --group office" in raised.value.hint
+    assert (await person(office, "Ivy"))["group"] == ivy["group"]
+
+
+async def test_a_list_gives_a_guest_one_group(office):
+    await add(office, group="contractors")
+    await add(office, "phone", group="office")
+    rows = [{"device": each, "person": "Una", "keep_key": True} for each in ("laptop", "phone")]
+
+    preview = await office.ask("person_assign_many", service="wg0", assignments=rows, dry_run=True)
+    rows[1]["drop_group"] = True
+    await office.ask("person_assign_many", service="wg0", assignments=rows)
+
+    assert "--drop-group" in preview["results"][1]["problem"]
+    assert await group_of(office, "phone") == "contractors"
+
+
+async def test_staff_get_no_device_before_a_group_and_no_router(office):
+    await office.ask("person_add", name="Bob", subject="bob")
+    await add(office)
+    await add(office, "router", allowed_ips=["192.168.9.0/24"])
+    with refused("needs_group"):
+        await assign(office, "Bob", keep_key=True)
+    with refused("needs_group"):
+        await office.invite("phone", person="Bob")
+    with refused("needs_group"):
+        await (await office.admin())("invite_person", name="phone", person="Bob")
+
+    await office.sign_in("bob", "contractor")
+    await assign(office, "Bob", keep_key=True)
+
+    assert await group_of(office) == "contractors"
+    with refused("routed"):
+        await office.tunnel("set", name="laptop", allowed_ips=["192.168.8.0/24"])
+    with refused("routed"):
+        await office.ask("person_assign", service="wg0", name="router", who="Bob", keep_key=True)
+
+
+# Names
+
+
+@pytest.mark.parametrize("seconds", [0, 20])
+async def test_a_guest_is_extended_in_one_step_but_not_renamed_to_the_next(office, seconds):
+    await office.ask("person_set", who="Ivy", expires="10s")
+    key = await add(office, person="Ivy")
+    await trio.sleep(seconds)
+
+    for name in ("Yvonne", "Ivy Roe"):
+        with refused("other_hands"):
+            await office.ask("person_rename", who="Ivy", name=name)
+    await office.ask("person_set", who="Ivy", expires="7d")
+    await office.ask("person_rename", who="Ivy", name="Ivy Roe", keep_key=True)
+
+    assert key in access(office)
+
+
+async def test_an_open_invitation_counts_as_a_file_but_staff_are_renamed_freely(office):
+    await office.invite("xaver")
+    with refused("other_hands"):
+        await office.ask("person_rename", who="xaver", name="Yvonne")
+
+    await (await office.sign_in("bob")).add_device("phone")
+    await office.ask("person_rename", who="Bob", name="Robert")
+
+
+@pytest.mark.parametrize("fate", [(), ("remove",), ("remove", "delete")])
+async def test_a_namesake_gets_nothing_of_the_other_and_the_name_gets_no_device(office, fate):
+    await add(office, "first", person="Ivy", group="office")
+    first = await person(office, "Ivy")
+    for verb in fate:
+        await office.ask(f"person_{verb}", who="Ivy")
+
+    added = await office.ask("person_add", name="Ivy", is_namesake=True, request_id="once")
+    again = await office.ask("person_add", name="Ivy", is_namesake=True, request_id="once")
+    second = added["person"]
+
+    assert again["person"] == second
+    assert (second["name"], second["state"], second["group"]) == ("Ivy", "active", None)
+    await add(office)
+    for whose in ({"owner": "Ivy"}, {"person": "Ivy"}):
+        with refused("namesakes"):
+            await add(office, "phone", **whose)
+        with refused("namesakes"):
+            await office.invite("phone", **whose)
+    with refused("namesakes"):
+        await assign(office, keep_key=True)
+    key = await add(office, "phone", person=second["id"])
+    await office.ask("person_remove", who=first["id"])
+    assert key in access(office)
+
+
+async def test_the_portals_invitation_adds_one_namesake_however_often_it_is_sent(office):
+    await add(office, person="Ivy", group="office")
+    ada = await office.admin()
+    asked = {"name": "phone", "new_person": "Ivy", "new_secret": "a" * 32}
+    with refused("known_person"):
+        await ada("invite_person", **asked)
+
+    for _ in range(2):
+        invited = await ada("invite_person", **asked, is_namesake=True, request_id="once")
+
+    assert invited["invitation"]["group_in_force"] is None
+    assert len((await office.ask("person_list", search="Ivy"))["people"]) == 2
+
+
+# Merges
+
+
+async def test_a_merge_keeps_the_keys_and_the_stricter_limits(office):
+    laptop = await add(office, owner="Bobby", group="office")
+    await office.ask("person_set", who="Bobby", expires="9h", device_limit=4)
+    link = await office.invite("tablet", person="Bobby")
+    await office.ask("sign_in_link", name="Bobby")
+    await (await office.sign_in("bob")).add_device("phone")
+    await office.ask("person_set", who="Bob", device_limit=9)
+    before = access(office), office.tunnels.digest()
+
+    preview = await office.ask("person_merge", who="Bobby", into="Bob", dry_run=True)
+    assert office.tunnels.digest() == before[1]
+    for _ in range(2):
+        merged = await office.ask("person_merge", who="Bobby", into="Bob", request_id="once")
+
+    assert preview["person"] == merged["person"]
+    assert access(office) == before[0]
+    assert merged["person"]["device_limit"] == 4
+    assert merged["person"]["expires_at"]
+    assert merged["sign_ins"] == 1
+    assert await states(office) == {"Bob": ("active", 2), "Ivy": ("active", 0)}
+    await link.use()
+    await office.recheck("bob", "contractor")
+    assert await group_of(office, laptop) == await group_of(office, "tablet") == "contractors"
+    await office.ask("person_remove", who="Bob")
+    assert laptop not in access(office)
+    with refused("known_person"):
+        await add(office, "again", owner="Bobby")
+
+
+async def test_a_merge_lifts_no_suspension(office):
+    key = await add(office, owner="Lea")
+    await office.ask("person_suspend", who="Lea")
+    await office.ask("person_merge", who="Lea", into="Ivy")
+    assert key not in access(office)
+    assert await states(office) == {"Ivy": ("suspended", 1)}
+
+
+@pytest.mark.parametrize(
+    ("settings", "into"),
+    [
+        ({"group": "contractors"}, "Bob"),
+        ({}, "Bob"),
+        ({"group": "office", "allowed_ips": ["192.168.9.0/24"]}, "Bob"),
+        ({"group": "office"}, "Ivy"),
+    ],
+)
+async def test_a_merge_changes_no_devices_group(office, settings, into):
+    await office.sign_in("bob")
+    await add(office, "phone", person="Ivy")
+    await add(office, owner="Lea", **settings)
+    before = office.tunnels.digest()
+
+    with pytest.raises(Conflict):
+        await office.ask("person_merge", who="Lea", into=into)
+
+    assert office.tunnels.digest() == before
+
+
+async def test_only_a_guest_is_merged(office):
+    await office.sign_in("bob")
+    for who, error in (("Bob", InvalidArgument), ("Ivy", InvalidArgument), ("Una", NotFound)):
+        with pytest.raises(error):
+            await office.ask("person_merge", who=who, into="Ivy")
