@@ -160,8 +160,8 @@ ACCESS_MUTANTS = (
     _restore(
         "prefers the saved records",
         "nefia/state/tunnels/restores.py",
-        "[*saved, *(record for _, record in present.records())]",
-        "[*(record for _, record in present.records()), *saved]",
+        "merged(brought, record)",
+        "brought",
         "a_person_who_is_suspended_here_stays_so_after_a_fill",
     ),
     _copy("keeps its mode", "nefia/config/files/changes.py", "in narrowed(sets):", "in sets:"),

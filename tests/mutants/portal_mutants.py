@@ -173,8 +173,9 @@ PORTAL_MUTANTS = (
     _without(
         "no match gets the default",
         PEOPLE,
-        "openid.groups and not _was_left_ungrouped(person, devices)",
+        "UNMATCHED if openid.groups else ",
         "groups",
+        "",
     ),
     _web(
         "a key follows from a cookie",
@@ -217,8 +218,8 @@ PORTAL_MUTANTS = (
     ),
     _without(
         "a link for a new file outlasts a hand-over",
-        "nefia/state/tunnels/people.py",
-        "tunnels.grants.end_replacement(peer.service, peer.public_key)",
+        "nefia/state/tunnels/holders.py",
+        "tunnels.grants.end_replacement(peer.service, command.next_key)",
         "reissue",
     ),
     _without(

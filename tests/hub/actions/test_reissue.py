@@ -141,3 +141,10 @@ async def test_the_state_lets_the_link_do_nothing_else(office):
     assert isinstance(state.add(AddPeerByGrant(link.hash, addition), 0), Denial)
     enabling = ChangePeerByGrant(link.hash, SetKeyDisabled(key, is_disabled=False), (), False)
     assert state.change(enabling, 0) == Denial("not_allowed")
+
+
+async def test_a_machines_link_ends_when_it_gets_a_person_with_its_key(office):
+    await office.tunnel("add", name="pc", public_key=new_key())
+    await link_for(office, "pc")
+    await office.tunnel("set", name="pc", owner="Gina", keep_key=True)
+    assert not (await office.tunnel("invitations"))["invitations"]
