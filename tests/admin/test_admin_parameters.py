@@ -64,6 +64,7 @@ RIGHT_BY_ACTION = {
     "portal_assign_many": ASSIGNMENTS,
     "portal_invite_many": {"guests": '[{"name":"a"}]'},
     "portal_invite_person": {"person": '"1"'},
+    "tunnel_invite": {"person": '"1"'},
     "portal_move_people": {"people": '["1"]'},
     "portal_newcomers": {"devices": '{"1": "1"}'},
     "identify": {"via": '"MCP"'},

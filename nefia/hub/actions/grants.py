@@ -186,9 +186,9 @@ class GrantActions:
         grant, warnings = await self.prepare_invitation(request, secret)
         roster = Roster.of(self._hubs)
         person = await self._hubs.in_thread(lambda: holder.holder_of(request, roster))
-        self.require_group(person)
         grant = replace(grant, invitee=person.identity)
         self._require_no_link_of_another(grant)
+        self.require_group(person)
         tunnels = self._node.machine.tunnels
         comparison.require_stated_terms(grant, person, tunnels, self._hubs.now())
         return await self.store_invitation(grant, secret, request.valid, "", warnings)
