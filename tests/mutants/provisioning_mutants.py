@@ -30,7 +30,7 @@ PROVISIONING_MUTANTS = (
         28,
         "provisioning: the failure of a service on trial moves the others",
         "nefia/services/reports.py",
-        "if trial and each.name in trial.services:",
+        "if self._is_version_to_blame(each):",
         "if False:",
         (f"{TRIALS}::test_a_bad_version_undoes_itself_and_harms_no_other_service",),
         simulated=False,
