@@ -5,6 +5,7 @@ at once, and the network is in memory. The admin socket stays real, since the ke
 to a Unix socket by the time that `send` returns.
 """
 
+import threading
 import time
 from contextlib import contextmanager
 from datetime import UTC, datetime
@@ -29,8 +30,17 @@ def _begin_at_once(_thread, work, then=lambda result: None):
     return job
 
 
+class _AdminSocket(blocking.Socket):
+    def close(self):
+        """A command that was interrupted gets no more waits, so the usual close would leak it."""
+        try:
+            super().close()
+        finally:
+            threading.current_thread().after_turn.callback(self._stream.socket.close)
+
+
 def _connect_to_daemon(path):
-    return blocking.Socket(trio.SocketStream(trio.socket.from_stdlib_socket(connect(path))))
+    return _AdminSocket(trio.SocketStream(trio.socket.from_stdlib_socket(connect(path))))
 
 
 @contextmanager
