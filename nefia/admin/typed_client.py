@@ -43,6 +43,7 @@ from nefia.base.errors import (
     OutcomeUnknown,
     Overloaded,
 )
+from nefia.base.text import format_instant
 from nefia.guard import OWN_SOCKET
 
 FIRST_POLL_SECONDS = 0.05
@@ -249,6 +250,9 @@ class Client:
         task's outcome is no longer kept, or with `details["is_done"]` if its result could not be
         stored. Raises OutcomeUnknown if the task has not finished within `timeout` seconds. The
         task then stays in the queue.
+
+        Of an evicted task whose result was None, only the state and the result are known. Its
+        other fields are those of `task`, or else empty.
         """
         if not isinstance(task, str):
             _require_task(task)
@@ -262,6 +266,10 @@ class Client:
                 found = _ask(os.fspath(self.socket), api.QueueGet(task_id), limit).task
             except (*TRANSIENT, Overloaded) as error:
                 why = f"it cannot be read now: {error.message}"
+            except NotFound as error:
+                if not error.details.get("has_succeeded"):
+                    raise
+                return api.evicted_success(task, format_instant(time.time_ns() // 1_000_000))
             else:
                 if found.state == "done" and found.error:
                     raise NotFound(

@@ -3,7 +3,7 @@
 Limits on the state, such as the length of a host name, are checked by `nefia.state`.
 """
 
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
 from typing import TYPE_CHECKING, Annotated, Any, Literal, Self, TypeAlias
 
 from msgspec import UNSET, Meta, Struct, UnsetType
@@ -87,6 +87,14 @@ def has_not_begun(error: str) -> bool:
     return error.partition("\n")[0].endswith(NOT_BEGUN)
 
 
+def schedule_in(key: str) -> str:
+    """Return what tells a failed task from another with its payload. Log entries depend on this.
+
+    `queue push --period` makes keys of the form SCHEDULE@PERIOD.
+    """
+    return key.partition("@")[0] if "@" in key else ""
+
+
 # Results.
 
 
@@ -130,6 +138,43 @@ class Task:
     def from_json(cls, task: dict[str, Any]) -> Self:
         """Build a task from an answer of the admin API. Fields of newer daemons are ignored."""
         return cls(**{field.name: task[field.name] for field in fields(cls)})
+
+
+def evicted_success(task: Task | str, now: str) -> Task:
+    """Return what is known of a task that has gone, if the error of `queue_get` `has_succeeded`.
+
+    `task` is the caller's copy, or else the id. `now` is a time by which the task had finished.
+    """
+    if isinstance(task, str):
+        task = Task(
+            id=task,
+            queue="",
+            host="",
+            payload=None,
+            priority=0,
+            run_at=now,
+            attempt=0,
+            max_attempts=0,
+            key="",
+            state="done",
+            worker="",
+            token=0,
+            lease_expires_at=None,
+            result=None,
+            error="",
+            created_at=now,
+            updated_at=now,
+            finished_at=now,
+        )
+    return replace(
+        task,
+        state="done",
+        lease_expires_at=None,
+        result=None,
+        error="",
+        updated_at=now,
+        finished_at=now,
+    )
 
 
 class PlaceInOrder(Struct):
@@ -198,6 +243,9 @@ class Released(Struct):
 class TaskPage(ReadResult):
     tasks: list[Task]
     cursor: NextCursor
+    redone: list[str] | UnsetType = UNSET
+    """The ids of the failed tasks on this page whose work a later task has done, which has gone
+    since. Absent if there are none."""
 
 
 class Rates(Struct):
@@ -556,7 +604,10 @@ class QueueRemoveAll(Sweep):
 
 
 class QueueGet(Read[OneTask]):
-    """Return one task. If it has been removed, the error `not_found` has `is_gone`."""
+    """Return one task. If it has been removed, the error `not_found` has `is_gone`.
+
+    For ten minutes after a task with the result `null` was evicted, it also has `has_succeeded`.
+    """
 
     action = "queue_get"
     id: TaskId

@@ -326,10 +326,12 @@ def without_texts(request: Request, task_of: Callable[[int], Task | None]) -> Re
     """
 
     def strip(task: Task) -> Task:
-        if task.payload == AS_PUSHED or task_of(task.number) is None:
+        current = task_of(task.number)
+        if task.payload == AS_PUSHED or current is None:
             return task
-        result = b"" if task.state is TaskState.DONE else task.result
-        return replace(task, payload=b"", result=result)
+        # The result of a done task changes only when it is cut (`queue.failed`).
+        is_shared = task.state is TaskState.DONE and task.result == current.result
+        return replace(task, payload=b"", result=b"" if is_shared else task.result)
 
     return _with_tasks(request, strip)
 
@@ -349,7 +351,8 @@ def with_texts(request: Request, tasks: Mapping[int, Task], orphans: dict[int, b
             return task
         if current is None:
             return replace(task, payload=orphans.setdefault(task.number, task.payload))
-        result = current.result if task.state is TaskState.DONE else task.result
+        is_shared = task.state is TaskState.DONE and not task.result
+        result = current.result if is_shared else task.result
         whole = replace(task, payload=current.payload, result=result)
         return current if whole == current else whole
 

@@ -55,6 +55,9 @@ all successful tasks were evicted, one failed task can keep a whole block."""
 SPENT_KEY_BYTES = 512
 SPENT_QUEUE_BYTES = 1024
 """The name of a queue that has spent keys."""
+SUCCESS_BLOCK_BYTES = 768
+REDONE_BYTES = 256
+"""The mark of a failed task. It is less than the success that has gone for it."""
 SESSION_BYTES = 3 * 1024
 LABEL_BYTES = 256
 KEY_VALUE_BYTES = 512

@@ -109,7 +109,9 @@ REQUEST_MEMORY_MS = HOUR_MS
 RESULT_MEMORY_MS = 60 * SECOND_MS
 """How long a successful task stays at least, so that its producer can read the result."""
 OUTCOME_MEMORY_MS = 10 * SECOND_MS
-"""The same for a task whose result is `null`. A producer that waits for it asks every second."""
+"""The same for a task whose result is `null`."""
+SUCCESS_MEMORY_MS = 600 * SECOND_MS
+"""How long after its eviction the state still knows that such a task has succeeded."""
 MIN_LEASES = 64
 """So many tasks may be leased at once under any limit. One worker claims as many ahead."""
 MAX_FINISHED_TASKS = 1_000_000

@@ -43,6 +43,7 @@ from nefia.state.queue.index import timer_ms
 from nefia.state.queue.keys import SpentKeys
 from nefia.state.queue.order import HostOrders
 from nefia.state.queue.schedules import Job, scheduled_jobs
+from nefia.state.queue.successes import Successes
 from nefia.state.queue.tasks import Queue, interned
 from nefia.state.records import (
     KINDS,
@@ -65,6 +66,7 @@ from nefia.state.records import (
     QueueRates,
     QueueStats,
     Record,
+    RedoneTask,
     Refusal,
     Request,
     Restore,
@@ -73,6 +75,7 @@ from nefia.state.records import (
     SpentKey,
     StateLimit,
     Statement,
+    SuccessBlock,
     Task,
     TaskPlace,
     TaskRetention,
@@ -109,6 +112,8 @@ _OWN_RECORDS: dict[Restore, tuple[type[Record], ...]] = {
         Session,
         Task,
         SpentKey,
+        SuccessBlock,
+        RedoneTask,
         Period,
         DeadTaskFate,
         HostOrder,
@@ -180,6 +185,9 @@ class Machine:
         self._queue.keeping = next(iter(of[DeadTaskKeeping]), None)
         self._queue.retention = next(iter(of[TaskRetention]), None)
         self._queue.spent = SpentKeys(of[SpentKey])
+        self._queue.successes = Successes(of[SuccessBlock])
+        for redone in of[RedoneTask]:
+            self._queue.failed.load(redone)
         for fate in of[DeadTaskFate]:
             self._queue.set_fate(fate)
         for record in (*of[HostOrder], *of[TaskPlace]):
@@ -656,6 +664,8 @@ class Machine:
             + hash_sum([self._queue.keeping])
             + hash_sum([self._queue.retention])
             + self._queue.spent.table.digest()
+            + self._queue.successes.blocks.digest()
+            + self._queue.failed.redone.digest()
             + self.kv.table.digest()
             + self._requests.table.digest()
             + self._requests.slots.table.digest()
@@ -716,7 +726,14 @@ class Machine:
     def get_task(self, task_id: str) -> Task:
         """Raises NotFound."""
         found = self._queue.find(task_id)
-        if isinstance(found, Refusal) and 0 < (task_number(task_id) or 0) <= self._queue.last_task:
+        number = task_number(task_id) or 0
+        if isinstance(found, Refusal) and 0 < number <= self._queue.last_task:
+            if number in self._queue.successes:
+                raise NotFound(
+                    f"Task {task_id} has succeeded without a result, and is no longer kept.",
+                    is_gone=True,
+                    has_succeeded=True,
+                )
             raise NotFound(
                 f"Task {task_id} has gone, and its outcome is no longer kept.",
                 hint="Ask sooner, or write a task_retention into nefia.yaml, which keeps every "
@@ -724,6 +741,10 @@ class Machine:
                 is_gone=True,
             )
         return unless_refused(found)
+
+    def is_redone(self, task: Task) -> bool:
+        """Tell whether a later task, which has gone, has done the work of this failed one."""
+        return self._queue.failed.is_redone(task)
 
     def list_tasks(
         self,
@@ -852,7 +873,13 @@ class Machine:
             self._queue.table.observe = self._sessions.table.observe = None
         else:
             machine = weakref.proxy(self)
-            self._queue.table.observe = lambda old, new: notify(task_event(old, new))
+
+            def observe_task(old: Task | None, new: Task | None) -> None:
+                is_cut = old and new and old.state is TaskState.DONE
+                if not is_cut:
+                    notify(task_event(old, new))
+
+            self._queue.table.observe = observe_task
             self._sessions.table.observe = lambda old, new: notify(
                 session_event(old, new, machine.time_ms)
             )
@@ -874,6 +901,8 @@ class Machine:
         fates = self._queue.dead.fates.records
         host_orders = self._queue.order.hosts.records
         places = self._queue.order.places.records
+        redone = self._queue.failed.redone.records
+        successes = self._queue.successes.blocks.records
         events = self._history.table.records
         event_numbers = self._history.numbers()
         own: Iterator[Record] = chain(
@@ -887,6 +916,8 @@ class Machine:
             map(fates.__getitem__, sorted(fates)),
             map(host_orders.__getitem__, sorted(host_orders)),
             map(places.__getitem__, sorted(places)),
+            map(redone.__getitem__, sorted(redone)),
+            map(successes.__getitem__, sorted(successes)),
             self.kv.table.snapshot(),
             self._queue.spent.table.snapshot(),
             (without_texts(request, tasks.get) for request in requests),

@@ -36,7 +36,6 @@ size.
 Admission is part of applying. It depends only on the state and the command, never on the node.
 """
 
-import math
 from collections.abc import Iterable, Sequence
 
 from attrs import frozen
@@ -201,7 +200,9 @@ class Budget:
     @property
     def promised_ratio(self) -> float:
         """How much of the finished tasks' half is taken by what cannot be evicted."""
-        return self._queue.promised_bytes / share.share_bytes(self._queue) if self._has_share else 0
+        if not self._has_share:
+            return 0
+        return share.promised_bytes(self._queue) / share.share_bytes(self._queue)
 
     @property
     def used_bytes(self) -> int:
@@ -269,7 +270,8 @@ class Budget:
 
     def make_room(self, now: int) -> None:
         """Begin an entry of feature level 12 or later, whose first change has the time `now`."""
-        share.make_room(self._queue, self.used_bytes, now)
+        if share.make_room(self._queue, self.used_bytes, now):
+            self.spare_bytes = 0  # What one evicted task leaves behind can be more than the task.
         self._is_share_used_up = share.is_used_up(self._queue, now)
 
     @property
@@ -480,7 +482,7 @@ class Budget:
         queue = self._queue
         if not self._has_share:
             return False
-        if queue.leases > 0 or queue.spare_from_ms < math.inf:
+        if queue.leases > 0 or share.will_have_room(queue):
             return True
         ready_ms = queue.stats("").oldest_ready_ms
         return ready_ms is not None and now < ready_ms + WORKER_START_MS

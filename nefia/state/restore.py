@@ -34,6 +34,7 @@ from nefia.state.queue.tasks import Queue
 from nefia.state.records import (
     KINDS,
     RECORD_OVERHEAD_BYTES,
+    AboutTasks,
     Counters,
     DeadTaskFate,
     DisabledKey,
@@ -42,8 +43,10 @@ from nefia.state.records import (
     PeerProfile,
     Period,
     Record,
+    RedoneTask,
     Session,
     SpentKey,
+    SuccessBlock,
     Task,
     TaskPlace,
     TunnelAccess,
@@ -191,7 +194,7 @@ def _parts(
                 size_bytes += len(record.schedule)
             case TunnelRecord() if record.stored.restore.takes_saved:
                 of_tunnels.append(record)
-            case KeyValue() | SpentKey() | DeadTaskFate() | HostOrder() | TaskPlace():
+            case _ if isinstance(record, KeyValue | AboutTasks):
                 own.append(record)
             case _:
                 continue
@@ -294,6 +297,10 @@ class PendingRestore:
             elif isinstance(record, SpentKey):
                 self._consistency.check_spent_key(record)
                 self.queue.spent.store(record)
+            elif isinstance(record, SuccessBlock):
+                self.queue.successes.store(record)
+            elif isinstance(record, RedoneTask):
+                self.queue.failed.load(record)
             elif isinstance(record, DeadTaskFate):
                 self._consistency.check_fate(record)
                 self.queue.set_fate(record)

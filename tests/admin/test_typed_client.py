@@ -265,6 +265,15 @@ class TestWait:
         with FakeDaemon(tmp_path, queue_get=answer), pytest.raises(nefia.OutcomeUnknown, match=why):
             client.wait("12", timeout=0)
 
+    def test_returns_a_success_that_is_gone(self, client, tmp_path):
+        gone = nefia.NotFound("gone", is_gone=True, has_succeeded=True)
+        with FakeDaemon(tmp_path, queue_push=PENDING, queue_get=gone):
+            pushed = client.push(1)
+            found = [client.wait(pushed), client.wait(pushed.id)]
+        assert [(each.id, each.state, each.result) for each in found] == [("12", "done", None)] * 2
+        assert all(each.finished_at for each in found)
+        assert found[0].payload == pushed.payload
+
     def test_does_not_wait_for_a_task_that_is_gone(self, client, tmp_path):
         with FakeDaemon(tmp_path, queue_get=nefia.NotFound("gone")), pytest.raises(nefia.NotFound):
             client.wait("12")

@@ -92,6 +92,13 @@ def test_the_failures_that_still_stand_are_listed(tmp_path):
     assert listed == {"tasks": FLEET[1:4], "cursor": None}
 
 
+def test_a_failure_whose_later_success_has_gone_does_not_run_again(tmp_path):
+    tasks = [task(1, "a", "dead"), task(2, "a", exit_code=1), task(3, "b", exit_code=1)]
+    with FakeDaemon(tmp_path, queue_list={"tasks": tasks, "cursor": None, "redone": ["2"]}):
+        listed = json.loads(run("queue", "list", "--failed", "-o", "json").stdout)
+    assert listed["tasks"] == tasks[2:]
+
+
 def test_they_run_again_unless_they_may_have_succeeded(tmp_path):
     with daemon_with(tmp_path, FLEET) as daemon:
         counted = run("queue", "retry", "--failed", "--queue=fleet", "--dry-run")

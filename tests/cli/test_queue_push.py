@@ -46,6 +46,7 @@ def ran(exit_code, output, omitted_bytes=0):
         (ended("cancelled"), 1, "", "is cancelled."),
         (nefia.NotFound("There is no task 12."), 1, "", "The change was made."),
         (nefia.NotFound("Task 12 has gone."), 1, "", "outcome is no longer kept: 12"),
+        (nefia.NotFound("Task 12 has gone.", has_succeeded=True), 0, "null\n", ""),
     ],
 )
 def test_it_ends_with_the_outcome(tmp_path, answer, code, output, said):

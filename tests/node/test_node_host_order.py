@@ -49,3 +49,14 @@ async def test_a_claim_sleeps_behind_a_busy_host_and_wakes_when_it_is_free(alone
     await alone.ask("n1", "queue_ack", **lease_of(second))
     await trio.sleep(0.1)
     assert lease_of(third)["id"] == "2"
+
+
+async def test_a_list_names_the_failure_whose_later_success_has_gone(alone):
+    for exit_code in (1, 0):
+        await alone.push("n1", "install", queue="fleet", host="web-1")
+        call = claim(alone)
+        await trio.sleep(0.1)
+        await alone.ask("n1", "queue_ack", result={"exit_code": exit_code}, **lease_of(call))
+    assert "redone" not in await alone.ask("n1", "queue_list")
+    await alone.ask("n1", "queue_remove", ids=["2"])
+    assert (await alone.ask("n1", "queue_list"))["redone"] == ["1"]

@@ -1,10 +1,14 @@
 """From feature level 12 on, finished tasks get half of the limit, and results are always stored."""
 
+import json
+
+import msgspec
 import pytest
 
 from nefia.api.queue import DROPPED
 from nefia.base.errors import NotFound
 from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL, TRIALS_LEVEL
+from nefia.cli.tasks.result import OUTCOME_UNKNOWN, CommandResult
 from nefia.state import commands as c
 from nefia.state import limits
 from nefia.state.memory_limit import WORKER_START_MS
@@ -51,6 +55,27 @@ def settle(driver):
 
 def is_there(driver, task):
     return driver.machine._queue.table.get(task.number) is not None
+
+
+in_each_state = pytest.mark.parametrize("via", ["nothing", "snapshot", "restore"])
+
+
+def carry_over(driver, via):
+    if via == "snapshot":
+        digest = driver.machine.digest()
+        driver.machine = reloaded(driver.machine)
+        assert driver.machine.digest() == digest
+    elif via == "restore":
+        saved = list(driver.machine.snapshot_records())
+        driver.machine = state().machine
+        for step in steps("r", saved, 1):
+            assert not isinstance(driver.do(step), Refusal)
+
+
+def details_of_gone(driver, task):
+    with pytest.raises(NotFound) as gone:
+        driver.machine.get_task(task.id)
+    return gone.value.details
 
 
 def until_refused(driver, **options):
@@ -123,6 +148,7 @@ def test_old_tasks_make_way_for_a_large_push_unless_it_cannot_fit():
 
 def test_a_task_that_has_gone_has_no_outcome():
     driver = state()
+    work(driver, 1, b"7")
     flood(driver, rounds=10)
     with pytest.raises(NotFound, match="no longer kept") as gone:
         driver.machine.get_task("1")
@@ -165,14 +191,6 @@ def test_a_task_that_has_not_succeeded_stays(result):
     assert is_there(driver, task)
 
 
-@pytest.mark.parametrize("key", ["retry-of-7", "backup@2026-03-28/retry-of-7"])
-def test_the_copy_of_a_failed_task_stays_with_it(key):
-    driver = state()
-    task = run(driver, b"null", queue="busy", key=key)
-    flood(driver, rounds=10)
-    assert is_there(driver, task)
-
-
 @pytest.mark.parametrize(("result", "kept_ms"), [(TEN_KB, 60_000), (b"null", 10_000)])
 def test_an_outcome_stays_long_enough_to_be_read(result, kept_ms):
     driver = state()
@@ -184,6 +202,28 @@ def test_an_outcome_stays_long_enough_to_be_read(result, kept_ms):
     driver.wait(1)
     settle(driver)
     assert not is_there(driver, task)
+
+
+@in_each_state
+def test_a_success_without_a_result_is_known_for_ten_minutes_after_its_eviction(via):
+    driver = state()
+    [with_result] = work(driver, 1, b"7")
+    driver.wait(MINUTE_MS)
+    [removed, first] = work(driver, 2)
+    driver.do(c.RemoveTasks((removed.id,)))
+    while is_there(driver, first):
+        driver.wait(2000)
+        work(driver, 200)
+    assert driver.now_ms < first.created_ms + MINUTE_MS
+    carry_over(driver, via)
+    driver.wait(10 * MINUTE_MS - 1)
+    assert details_of_gone(driver, first) == {"is_gone": True, "has_succeeded": True}
+    assert details_of_gone(driver, with_result) == {"is_gone": True}
+    assert details_of_gone(driver, removed) == {"is_gone": True}
+    driver.do(c.SetStateLimit(64 * MIB))
+    driver.wait(10 * MINUTE_MS)
+    settle(driver)
+    assert details_of_gone(driver, first) == {"is_gone": True}
 
 
 def test_the_last_run_of_each_schedule_stays():
@@ -260,21 +300,124 @@ def test_a_backlog_leaves_room_for_the_store():
     assert driver.do(push()).to_error().details == {"is_temporary": True}
 
 
+# Failed tasks.
+
+
+def command_result(exit_code, output):
+    return json.dumps({"exit_code": exit_code, "output": output, "omitted_bytes": 5}).encode()
+
+
+@in_each_state
+@pytest.mark.parametrize("result", [None, FAILED_COMMAND])
+@pytest.mark.parametrize(
+    ("key", "later_key"), [("", ""), ("", "retry-of-2"), ("a@2026-03", "a@2026-03/retry-of-2")]
+)
+def test_a_failure_is_still_redone_when_the_success_is_evicted(via, result, key, later_key):
+    driver = state()
+    others = [
+        run(driver, result, b"2", queue="busy"),
+        run(driver, result, queue="busy", host="db"),
+        run(driver, result, queue="busy", key="b@2026-03"),
+        run(driver, result, queue="other"),
+    ]
+    failure = run(driver, result, queue="busy", key=key)
+    success = run(driver, b"null", queue="busy", key=later_key)
+    others.append(run(driver, result, queue="busy", key=key.replace("03", "04")))
+    flood(driver, rounds=10)
+    carry_over(driver, via)
+    assert not is_there(driver, success)
+    assert driver.machine.is_redone(failure)
+    assert not any(map(driver.machine.is_redone, others))
+
+
+def test_a_redone_failure_passes_its_mark_on_and_loses_it_in_a_retry():
+    driver = state()
+    older = run(driver, None)
+    newer = run(driver, FAILED_COMMAND)
+    success = run(driver, b"null")
+    driver.do(c.RemoveTasks((success.id, newer.id)))
+    assert driver.machine.is_redone(older)
+    driver.do(c.RetryTask(older.id))
+    assert not driver.machine.is_redone(older)
+
+
+def test_below_level_12_no_failure_is_marked():
+    driver = state(level=SAFE_DEFAULTS_LEVEL)
+    failure = run(driver, FAILED_COMMAND)
+    driver.do(c.RemoveTasks((run(driver, b"null").id,)))
+    assert not driver.machine.is_redone(failure)
+
+
+@pytest.mark.parametrize("characters", [1400, 2000, 15_000])
+def test_the_output_of_a_failing_backlog_holds_back_no_claim_for_long(characters):
+    driver = state()
+    driver.machine.watch(lambda event: None)
+    backlog = fill(driver, lambda _: push())
+    result = command_result(3, "o" * characters + "the end")
+    results = 0
+    has_waited = False
+    while results < backlog:
+        outcome = driver.do(c.ClaimTasks("w", "", "", 30_000, 4))
+        if isinstance(outcome, Refusal):
+            assert not has_waited
+            has_waited = True
+            driver.wait(MINUTE_MS)
+            settle(driver)
+            continue
+        has_waited = False
+        for task in outcome.tasks:
+            assert driver.task(c.AckWithLongResult(task.id, task.token, result)).result == result
+        results += len(outcome.tasks)
+    assert driver.machine.queue_stats()["default"].done == backlog
+
+
+def test_the_oldest_long_results_are_cut_after_a_minute_and_keep_their_end():
+    driver = state()
+    long = command_result(255, "é" * 1000 + "o" * 9000 + OUTCOME_UNKNOWN)
+    driver.push(queue="busy")
+    task = driver.claim()
+    ack = c.AckWithLongResult(task.id, task.token, long)
+    answer = driver.do(ack, "ack")
+    [foreign] = work(driver, 1, b'{"exit_code":4,"log":%b}' % TEN_KB)
+    newest = work(driver, 50, long)[-1]
+    driver.wait(MINUTE_MS - 1)
+    settle(driver)
+    assert driver.machine.get_task(task.id).result == long
+    assert driver.do(push()).to_error().details == {"is_temporary": True}
+
+    driver.wait(1)
+    settle(driver)
+    carry_over(driver, "snapshot")
+    cut = msgspec.json.decode(driver.machine.get_task(task.id).result, type=CommandResult)
+    assert cut.is_outcome_unknown
+    assert cut.omitted_bytes + len(cut.output) == 5 + 11_000 + len(OUTCOME_UNKNOWN)
+    foreign = driver.machine.get_task(foreign.id)
+    assert (foreign.result, bool(foreign.error)) == (b'{"exit_code":4}', True)
+    assert driver.machine.get_task(newest.id).result == long
+    assert driver.do(ack, "ack") == answer
+    assert driver.push().state is PENDING
+
+
+@pytest.mark.parametrize(("retention", "count"), [(WRITTEN, 80), (c.DEFAULT_RETENTION, 50)])
+def test_no_result_is_cut_under_a_written_retention_or_while_there_is_room(retention, count):
+    driver = state()
+    driver.do(retention)
+    long = command_result(3, "o" * 10_000)
+    first = work(driver, count, long)[0]
+    driver.wait(MINUTE_MS)
+    settle(driver)
+    assert driver.machine.get_task(first.id).result == long
+
+
 # Keys.
 
 
-@pytest.mark.parametrize("via", ["nothing", "snapshot", "restore"])
+@in_each_state
 def test_a_key_outlasts_its_task(via):
     driver = state()
     task = run(driver, b"7", b'{"a":1,"b":[2.0]}', queue="busy", host="web", key="invoice-7")
     flood(driver, rounds=15)
-    if via == "snapshot":
-        driver.machine = reloaded(driver.machine)
-    elif via == "restore":
-        saved = list(driver.machine.snapshot_records())
-        driver.machine = state().machine
-        for step in steps("r", saved, 1):
-            assert not isinstance(driver.do(step), Refusal)
+    carry_over(driver, via)
     assert not is_there(driver, task)
     fields = {"queue": "busy", "host": "web", "key": "invoice-7"}
     same = push(b'{"b":[2.0],"a":1}', **fields)

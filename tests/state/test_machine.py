@@ -34,6 +34,7 @@ from nefia.state.records import (
     PeerSighting,
     Refusal,
     SpentKey,
+    SuccessBlock,
     TimeOutcome,
     TunnelRecord,
 )
@@ -121,7 +122,8 @@ def test_kinds_name_the_classes_of_records() -> None:
     driver = at_level(NEWEST_LEVEL, busy())
     driver.machine._queue.spent.store(SpentKey(DAY_MS, "5e", "mail", 1, b""))
     run(driver, None, queue="invoices")
-    run(driver, b"null", queue="invoices")
+    driver.do(commands.RemoveTasks((run(driver, b"null", queue="invoices").id,)))
+    driver.machine._queue.successes.store(SuccessBlock(DAY_MS, 0, b""))
     driver.do(commands.SetStateLimit(1 << 30))
     driver.do(commands.PutStatement("ca", 1, 0, b"", b""))
     driver.do(commands.BeginTrial(1, 0, b"", b""))

@@ -19,10 +19,14 @@ from tests.tiers import mostly_for_release
 
 LIMIT = MIB
 QUEUES = ("busy", "busy", "busy", "mail", "rare")
-FAILED = b'{"exit_code":1}'
+FAILED = b'{"exit_code":1,"output":"%b","omitted_bytes":0}' % (b"o" * 3000)
 LONG = b'"%b"' % (b"r" * 500)
 RESULTS = (b"null",) * 8 + (b"7", b'{"exit_code":0}', LONG, LONG, LONG, FAILED)
 PAUSES_MS = (0,) * 6 + (1, 99, 2_000, 9_999, 10_000, 30_000, 59_999, 60_000, HOUR_MS // 4)
+
+
+def has_failed(task: Task) -> bool:
+    return task.result.startswith(b'{"exit_code":1')
 
 
 class Scene:
@@ -73,14 +77,18 @@ class Scene:
             assert was_crowded
             assert not self.is_written
             assert task.state is DONE
-            assert task.result != FAILED
-            assert age_ms >= (10_000 if task.result == b"null" else 60_000)
+            assert not has_failed(task)
+            if task.result == b"null":
+                assert age_ms >= 10_000
+                assert task.number in self.machine._queue.successes
+            else:
+                assert age_ms >= 60_000
             if task.number in self.runs:
                 assert self.has_later_success(task)
 
     def has_later_success(self, run: Task) -> bool:
         later = [it for it in self.known.values() if it.number > run.number]
-        successes = [it for it in later if it.state is DONE and it.result != FAILED]
+        successes = [it for it in later if it.state is DONE and not has_failed(it)]
         return any(self.runs.get(it.number) == self.runs[run.number] for it in successes)
 
     def check_the_room(self) -> None:
@@ -89,7 +97,7 @@ class Scene:
         assert self.machine.budget.used_bytes < 1.32 * LIMIT
         if self.machine._queue.finished_bytes > LIMIT / 2 and not self.is_written:
             old = [it for it in self.known.values() if self.now_ms - it.finished_ms > 61_000]
-            successful = [it for it in old if it.state is DONE and it.result != FAILED]
+            successful = [it for it in old if it.state is DONE and not has_failed(it)]
             assert all(it.number in self.runs for it in successful)
         assert self.twin.digest() == self.machine.digest()
         assert self.twin.budget.usage() == self.machine.budget.usage()

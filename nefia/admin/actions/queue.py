@@ -377,7 +377,10 @@ class QueueActions:
         tasks, cursor = machine.list_tasks(
             request.queue, state, request.host, request.limit, request.cursor
         )
-        return api.TaskPage(self._context.views().tasks(tasks), cursor)
+        page = api.TaskPage(self._context.views().tasks(tasks), cursor)
+        if redone := [task.id for task in tasks if machine.is_redone(task)]:
+            page.redone = redone
+        return page
 
     @performs(api.QueueStats)
     async def stats(self, request: api.QueueStats) -> api.QueuePage:

@@ -29,25 +29,25 @@ def failed_tasks(setup: Setup, request: api.QueueList) -> list[api.Task]:
     """Return the failed tasks that nobody has run again, oldest first.
 
     A task counts as run again if a later task has the same queue, host, schedule and payload, and
-    was not cancelled.
+    was not cancelled. If that task has succeeded and has gone, the daemon says so.
     """
     standing: dict[tuple[str, ...], api.Task] = {}
-    for task in _all_tasks(setup, request):
-        # `queue push --period` makes keys of the form SCHEDULE@PERIOD.
-        schedule = task.key.partition("@")[0] if "@" in task.key else ""
-        work = task.queue, task.host, schedule, _payload_text(task.payload)
-        if task.state != "cancelled":
-            standing.pop(work, None)
-        if has_failed(task):
-            standing[work] = task
+    for page in _pages(setup, request):
+        redone = set(page.redone or ())
+        for task in page.tasks:
+            work = task.queue, task.host, api.schedule_in(task.key), _payload_text(task.payload)
+            if task.state != "cancelled":
+                standing.pop(work, None)
+            if has_failed(task) and task.id not in redone:
+                standing[work] = task
     return list(standing.values())
 
 
-def _all_tasks(setup: Setup, request: api.QueueList) -> Iterator[api.Task]:
+def _pages(setup: Setup, request: api.QueueList) -> Iterator[api.TaskPage]:
     request = replace(request, limit=MAX_PAGE_RECORDS)
     while True:
         page = setup.call(request)
-        yield from page.tasks
+        yield page
         if page.cursor is None:
             return
         request = replace(request, cursor=page.cursor)

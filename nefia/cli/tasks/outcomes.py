@@ -3,13 +3,14 @@
 import math
 import time
 from collections.abc import Iterator, Sequence
+from dataclasses import asdict
 
 from nefia.admin.attempts import TRANSIENT
 from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, Answer
 from nefia.admin.typed_client import FIRST_POLL_SECONDS, MAX_POLL_SECONDS
-from nefia.api.queue import OneTask, QueueGet, Task
+from nefia.api.queue import OneTask, QueueGet, Task, evicted_success
 from nefia.base.errors import EXIT_FAILED, NefiaError, NotFound, OutcomeUnknown, Overloaded
-from nefia.base.text import listed
+from nefia.base.text import format_instant, listed
 from nefia.cli.framework import Setup
 from nefia.cli.output import is_data, json_line, line, note, show_data
 from nefia.cli.tasks.result import OUTCOME_UNKNOWN, CommandResult, has_failed, may_have_succeeded
@@ -127,7 +128,7 @@ class _Follower:
             remaining = max(self._deadline - time.monotonic(), MIN_ANSWER_SECONDS)
             timeout = min(remaining, DEFAULT_TIMEOUT_SECONDS)
             try:
-                answer = self._setup.answer(QueueGet(task_id), timeout=timeout)
+                answer = self._read(task_id, timeout)
             except (*TRANSIENT, Overloaded) as error:
                 if not self._is_cut_off:
                     note(f"Still waiting. The tasks cannot be read now: {error.message}")
@@ -152,6 +153,15 @@ class _Follower:
             elif task.state == "pending":
                 waiting.append(task)
         self._unclaimed.watch(waiting)
+
+    def _read(self, task_id: str, timeout: float) -> Answer[OneTask]:
+        try:
+            return self._setup.answer(QueueGet(task_id), timeout=timeout)
+        except NotFound as error:
+            if not error.details.get("has_succeeded"):
+                raise
+        task = evicted_success(task_id, format_instant(time.time_ns() // 1_000_000))
+        return Answer(OneTask(task), {"task": asdict(task)})
 
     def _require_none_gone(self) -> None:
         if self._gone:

@@ -18,19 +18,16 @@ from nefia.state.commands.command import Command
 from nefia.state.levels import Since, later_fields, trimmed
 from nefia.state.records import (
     KINDS,
+    AboutTasks,
     AccessPolicy,
     ClaimMapping,
     ClientSettings,
-    DeadTaskFate,
     DisabledKey,
-    HostOrder,
     IssuedFile,
     KeyValue,
     PeerProfile,
     PeerSighting,
     Record,
-    SpentKey,
-    TaskPlace,
     TunnelAccess,
     TunnelDefaults,
     TunnelPeer,
@@ -301,9 +298,7 @@ class RestoreRecords(Command, frozen=True, tag=75):
     def carries(cls, kind: type[Record]) -> bool:
         return kind.stored.level >= cls.level and kind.stored.restore.takes_saved
 
-    def records(
-        self,
-    ) -> list[TunnelRecord | KeyValue | SpentKey | DeadTaskFate | HostOrder | TaskPlace]:
+    def records(self) -> list[TunnelRecord | KeyValue | AboutTasks]:
         """Decode the records. Raises InvalidArgument."""
         kind: Any = KINDS.get(self.kind)
         try:

@@ -7,9 +7,8 @@ the queue that holds the most, so that a busy queue does not cost a quiet one it
 
 These tasks are never spare:
 
-* a task that is dead or cancelled, or whose result does not say that it has succeeded;
+* a task that is dead or cancelled, or whose result does not say that it has succeeded (`failed`);
 * the last successful run of a schedule on a host;
-* a copy from `queue retry --failed`, without which its original would count as failed again;
 * any task, while the operator has written a `task_retention` (`records.TaskRetention`).
 
 The tasks of nefia's own queues and of beacons' events are neither counted nor evicted here. They
@@ -24,11 +23,10 @@ from collections.abc import Iterable, Iterator
 
 from sortedcontainers import SortedList
 
-from nefia.api.queue import DROPPED, RETRY_OF
 from nefia.state import footprint
 from nefia.state.commands import OWN_QUEUE_PREFIX
 from nefia.state.limits import OUTCOME_MEMORY_MS, RESULT_MEMORY_MS
-from nefia.state.queue.dead import exit_code_of
+from nefia.state.queue.failed import has_failed
 from nefia.state.queue.index import NUMBER_BITS, Timer, timer_ms, timer_number
 from nefia.state.queue.senders import is_key_of_a_sender
 from nefia.state.records import DONE, Period, Task
@@ -39,8 +37,6 @@ STEP_MS = 100
 BATCH_BYTES = 32 * 1024
 """So much of one queue is evicted before the queues are compared again."""
 
-_DROPPED_RESULT = f'"{DROPPED}"'.encode()
-
 
 def _is_counted(task: Task) -> bool:
     if task.queue[0] == OWN_QUEUE_PREFIX:
@@ -50,12 +46,11 @@ def _is_counted(task: Task) -> bool:
 
 def _timer_of(task: Task) -> Timer | None:
     """Return when a finished task becomes spare, or None if its outcome keeps it."""
-    result = task.result
-    if task.state is not DONE or (task.key and RETRY_OF in f"/{task.key}"):
+    if task.state is not DONE:
         return None
-    if result == b"null":
+    if task.result == b"null":
         kept_ms = OUTCOME_MEMORY_MS
-    elif result == _DROPPED_RESULT or (b'"exit_code"' in result and exit_code_of(task) != 0):
+    elif has_failed(task):
         return None
     else:
         kept_ms = RESULT_MEMORY_MS

@@ -4,6 +4,10 @@ Each entry begins by evicting spare tasks (`finished`) if the finished ones take
 half, or if the whole state is three quarters full. So a backlog can take the room of old tasks, and
 no warning says that they fill the state.
 
+Failed tasks are never evicted. But in such a state their long results get only a quarter of the
+limit, which is the size of the reserve for results. Beyond that the oldest are cut (`failed`), or
+the failures of an accepted backlog would use up that reserve for a day.
+
 What is left may still exceed the half: results of the last minute, keys, failed tasks, or all that
 a written `task_retention` keeps. New tasks would only add to it, so the entry's pushes are refused.
 """
@@ -20,8 +24,21 @@ SLACK_DIVISOR = 256
 """An eviction frees this part of the half more than it has to, so that few entries need one."""
 
 
+def _long_results_bytes(queue: Queue) -> int:
+    """Return what the long results of failed tasks may take in a state that is short of room."""
+    return share_bytes(queue) // 2
+
+
 def share_bytes(queue: Queue) -> int:
     return min(queue.limit_bytes, limits.MAX_TASKS_BYTES) // 2
+
+
+def promised_bytes(queue: Queue) -> int:
+    """Return what the finished tasks take that `make_room` never frees, however long it waits."""
+    if not queue.may_evict:
+        return queue.finished_bytes
+    cuttable_bytes = max(0, queue.failed.long_bytes - _long_results_bytes(queue))
+    return max(0, queue.finished_bytes - queue.finished.successful_bytes - cuttable_bytes)
 
 
 def _beyond_share_bytes(queue: Queue) -> int:
@@ -34,10 +51,35 @@ def _excess_bytes(queue: Queue, used_bytes: int) -> int:
     return max(_beyond_share_bytes(queue), used_bytes - queue.limit_bytes * 3 // 4)
 
 
-def make_room(queue: Queue, used_bytes: int, now: int) -> None:
+def _cut_from_ms(queue: Queue) -> float:
+    """Return when a state that is short of room cuts its next result. It may be infinite."""
+    if queue.may_evict and queue.failed.long_bytes > _long_results_bytes(queue):
+        return queue.failed.cuttable_from_ms
+    return math.inf
+
+
+def _room_from_ms(queue: Queue) -> float:
+    """Return the time from which any room can be made. It may be infinite."""
+    return min(queue.spare_from_ms, _cut_from_ms(queue))
+
+
+def make_room(queue: Queue, used_bytes: int, now: int) -> bool:
+    """Evict tasks and cut results if the state is short of room, and tell whether it has."""
     excess_bytes = _excess_bytes(queue, used_bytes)
-    if excess_bytes > 0 and queue.spare_from_ms <= now:
-        queue.evict(excess_bytes + share_bytes(queue) // SLACK_DIVISOR, now)
+    if excess_bytes <= 0 or _room_from_ms(queue) > now:
+        return False
+    wanted_bytes = excess_bytes + share_bytes(queue) // SLACK_DIVISOR
+    if queue.spare_from_ms <= now:
+        queue.evict(wanted_bytes, now)
+    else:
+        left_bytes = queue.failed.long_bytes - wanted_bytes
+        queue.cut_results(max(left_bytes, _long_results_bytes(queue)), now)
+    return True
+
+
+def will_have_room(queue: Queue) -> bool:
+    """Tell whether any task will be evicted, or any result be cut, if room is needed."""
+    return _room_from_ms(queue) < math.inf
 
 
 def make_room_for_push(queue: Queue, missing_bytes: int, now: int) -> bool:
@@ -53,9 +95,9 @@ def make_room_for_push(queue: Queue, missing_bytes: int, now: int) -> bool:
 
 def next_eviction_ms(queue: Queue, used_bytes: int) -> int | None:
     """Return the time from which `make_room` has work to do, if it will have any."""
-    if _excess_bytes(queue, used_bytes) <= 0 or queue.spare_from_ms == math.inf:
+    if _excess_bytes(queue, used_bytes) <= 0 or not will_have_room(queue):
         return None
-    return int(queue.spare_from_ms)
+    return int(_room_from_ms(queue))
 
 
 def has_backlog(queue: Queue, used_bytes: int, now: int) -> bool:
@@ -66,7 +108,7 @@ def has_backlog(queue: Queue, used_bytes: int, now: int) -> bool:
 
 def is_used_up(queue: Queue, now: int) -> bool:
     """Tell whether the finished tasks exceed their half, and none of them can go."""
-    return _beyond_share_bytes(queue) > 0 and queue.spare_from_ms > now
+    return _beyond_share_bytes(queue) > 0 and _room_from_ms(queue) > now
 
 
 def largest_queue(queue: Queue) -> str:
@@ -84,7 +126,7 @@ def refusal(queue: Queue) -> Refusal:
         f"that they may have of a state_limit of {format_size(queue.limit_bytes)}. The queue "
         f'"{largest_queue(queue)}" has the most.'
     )
-    if queue.spare_from_ms < math.inf and queue.promised_bytes <= share_bytes(queue):
+    if will_have_room(queue) and promised_bytes(queue) <= share_bytes(queue):
         return NoRoomYet(
             "overloaded",
             f"{fact} A result stays for a minute, so there will be room once the workers have "

@@ -60,6 +60,7 @@ from nefia.state.limits import (
 )
 from nefia.state.queue import keys
 from nefia.state.queue.dead import DeadTasks, exit_code_of
+from nefia.state.queue.failed import FailedTasks, cut
 from nefia.state.queue.finished import FinishedTasks
 from nefia.state.queue.index import (
     DELAYED,
@@ -74,6 +75,7 @@ from nefia.state.queue.index import (
 )
 from nefia.state.queue.order import HostOrders
 from nefia.state.queue.senders import key_from
+from nefia.state.queue.successes import Successes
 from nefia.state.records import (
     CANCELLED,
     DEAD,
@@ -111,6 +113,8 @@ MAX_EVICTIONS = 2 * MAX_EXPIRIES_PER_APPLY
 """The `effort` that one entry spends on evicting tasks. It is as many as one entry can finish."""
 DIGESTED_BYTES = 256
 """Taking the digest of this much payload is an `effort` of 1."""
+CUT_EFFORT = 4
+"""Cutting a result takes as long as removing its task so many times."""
 KEPT_SHARE_DIVISOR = 8
 """The dead tasks that outlast their retention take at most this part of the state's limit."""
 
@@ -233,10 +237,12 @@ class Queue:
         self.order = HostOrders(self.table, self.index)
         self.order.add(tasks)
         self.dead = DeadTasks()
-        self._add_dead(tasks)
+        self.failed = FailedTasks(self.table)
+        self._add_failed(tasks)
         self.finished = FinishedTasks(self.table, self.index.periods)
         self.finished.load(tasks)
         self.spent = keys.SpentKeys()
+        self.successes = Successes()
         self.retention: TaskRetention | None = None
         """None below feature level 12, where finished tasks have no share of the limit."""
         self.changes = 0
@@ -265,11 +271,12 @@ class Queue:
             self.table.put(task.number, task, None)
         self.index.insert(tasks)
         self.order.add(tasks)
-        self._add_dead(tasks)
+        self._add_failed(tasks)
         self.finished.load(tasks)
 
-    def _add_dead(self, tasks: Sequence[Task]) -> None:
+    def _add_failed(self, tasks: Sequence[Task]) -> None:
         for task in tasks:
+            self.failed.add(task)
             if task.state is DEAD:
                 self.dead.add(task)
 
@@ -320,14 +327,14 @@ class Queue:
         return self.finished.size_bytes + self._remains_bytes
 
     @property
-    def promised_bytes(self) -> int:
-        """The part of `finished_bytes` that no eviction frees, however long it waits."""
-        return self.finished_bytes - (self.finished.successful_bytes if self.may_evict else 0)
-
-    @property
     def _remains_bytes(self) -> int:
-        """What evicted tasks can leave behind: their keys, and nearly empty blocks."""
-        return self.spent.footprint_bytes + footprint.TABLE_BLOCK_BYTES * self.table.blocks
+        """What evicted tasks can leave behind: keys, outcomes, marks and nearly empty blocks."""
+        return (
+            self.spent.footprint_bytes
+            + self.successes.footprint_bytes
+            + footprint.REDONE_BYTES * len(self.failed.redone.records)
+            + footprint.TABLE_BLOCK_BYTES * self.table.blocks
+        )
 
     @property
     def unfinished(self) -> int:
@@ -806,6 +813,8 @@ class Queue:
             is_done = False
         if self.spent.by_queue and not self.spent.expire(now):
             is_done = False
+        if not self.successes.expire(now):
+            is_done = False
         return is_done
 
     @property
@@ -826,10 +835,25 @@ class Queue:
                 if task.key and (expires_ms := self._key_expiry_ms(task)) > now:
                     self.spent.spend(task, expires_ms)
                     left -= 1 + len(task.payload) // DIGESTED_BYTES
+            self.successes.note_evicted(tasks, now)
             self._drop(tasks)
             left -= len(tasks) + effort(tasks[-1].size_bytes)  # Only a batch's last can be large.
             if left <= 0 or self.finished_bytes <= wanted_bytes:
                 return
+
+    def cut_results(self, wanted_bytes: int, now: int) -> None:
+        """Cut a bounded number of failed tasks' results, until the long ones take only so much."""
+        left = MAX_EXPIRIES_PER_APPLY
+        failed = self.failed
+        while left > 0 and failed.long_bytes > wanted_bytes and failed.cuttable_from_ms <= now:
+            task = failed.oldest_long
+            shorter = cut(task)
+            failed.forget_result(task)
+            self.finished.remove(task)
+            self.finished.add(shorter)
+            self.table.put(task.number, shorter, task)
+            self.index.replace(task, shorter)
+            left -= CUT_EFFORT * effort(task.size_bytes)
 
     def has_due_timer(self, now: int) -> bool:
         """Return True if a delay or a lease has ended, which `expire` has yet to handle."""
@@ -894,6 +918,8 @@ class Queue:
                 times.append(timer_ms(finished[0]) + self._kept_ms(has_key))
         if (key_ms := self.spent.next_expiry_ms) is not None:
             times.append(key_ms)
+        if (success_ms := self.successes.next_expiry_ms) is not None:
+            times.append(success_ms)
         return min(times, default=None)
 
     def _lose_lease(self, task: Task, now: int) -> None:
@@ -958,6 +984,9 @@ class Queue:
         """Remove tasks that `finished` has forgotten, or has never had."""
         self.index.remove(tasks)
         for task in tasks:
+            if self.retention is not None:
+                self.failed.note_going(task)
+            self.failed.remove(task)
             self.table.remove(task.number)
             if task.host:
                 self.order.remove(task)
@@ -973,8 +1002,10 @@ class Queue:
         self.changes += 1
         if old.state not in _UNFINISHED:
             self.finished.remove(old)
+            self.failed.remove(old)
         if new.state not in _UNFINISHED:
             self.finished.add(new)
+            self.failed.add(new)
         self.table.put(new.number, new, old)
         self.index.replace(old, new)
         if new.host:

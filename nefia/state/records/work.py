@@ -1,6 +1,7 @@
 """The records of SSH sessions and of the task queue."""
 
 from enum import StrEnum
+from typing import TypeAlias
 
 from attrs import frozen
 from msgspec.structs import force_setattr
@@ -20,6 +21,7 @@ from nefia.state.validation import between, sorted_labels
 
 MAX_DIGEST_BYTES = 32
 """The longest digest in a `SpentKey`."""
+SUCCESSES_IN_BLOCK = 1024
 
 
 class Session(Value, Record, frozen=True):
@@ -270,6 +272,40 @@ class SpentKey(Value, Record, frozen=True, order=True):
         validation.at_most("content", len(self.content), MAX_DIGEST_BYTES)
 
 
+class SuccessBlock(Value, Record, frozen=True, order=True):
+    """Which of 1024 tasks were evicted with the result `null` (`queue.successes`)."""
+
+    stored = Stored(
+        "success_block", type_byte=107, level=12, key=("number",), restore=Restore.REPLACE
+    )
+
+    expires_ms: int
+    """Blocks sort by this."""
+    number: int
+    """The number of its first task, divided by `SUCCESSES_IN_BLOCK`."""
+    bits: bytes
+    """A big-endian integer, whose lowest bit stands for that task."""
+
+    def check(self) -> None:
+        between("expires_ms", self.expires_ms, 0, limits.MAX_TIME_MS)
+        between("number", self.number, 0, limits.MAX_COUNTED)
+        validation.at_most("bits", len(self.bits), SUCCESSES_IN_BLOCK // 8)
+
+
+class RedoneTask(Value, Record, frozen=True):
+    """Says that a later task, which has gone, has done a failed task's work (`queue.failed`)."""
+
+    stored = Stored(
+        "redone_task", type_byte=108, level=12, key=("number",), restore=Restore.REPLACE
+    )
+
+    number: int
+    """The failed task's number."""
+
+    def check(self) -> None:
+        between("number", self.number, 1, limits.MAX_COUNTED)
+
+
 class HostOrder(Value, Record, frozen=True):
     """Says that a host's tasks in a queue are claimed in order, and which has run last.
 
@@ -310,6 +346,10 @@ class TaskPlace(Value, Record, frozen=True):
     def check(self) -> None:
         between("number", self.number, 1, limits.MAX_COUNTED)
         between("time_ms", self.time_ms, 0, limits.MAX_TIME_MS)
+
+
+AboutTasks: TypeAlias = SpentKey | SuccessBlock | RedoneTask | DeadTaskFate | HostOrder | TaskPlace
+"""The records of the queue that a restore carries after the tasks."""
 
 
 @frozen
