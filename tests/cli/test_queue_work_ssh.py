@@ -12,10 +12,13 @@ from types import SimpleNamespace
 
 import pytest
 
+import nefia
 from nefia.admin.reports import AttemptFailed, AttemptPostponed
 from nefia.api.queue import has_not_begun, lease_expiry
 from nefia.cli.tasks.remote import RemoteCommand
 from nefia.cli.tasks.result import OUTCOME_UNKNOWN
+from nefia.cli.tasks.work import _is_cancelled
+from tests.cli.fake_daemon import FakeDaemon
 from tests.cli.jobs import AWKWARD, HELD, SHELLS, command, task
 from tests.waiting import until
 
@@ -149,11 +152,24 @@ def host(tmp_path):
 
 def test_a_command_waits_until_the_one_before_it_has_ended(host):
     for _ in range(2):
-        with pytest.raises(AttemptPostponed, match="`nefia queue remove 7`"):
+        with pytest.raises(AttemptPostponed, match="task 7"):
             host.run()
     os.kill(host.pid, signal.SIGTERM)
     host.shell.wait()
     assert host.run() == "next\n"
+
+
+def test_the_named_command_lets_the_next_run_beside_it(host):
+    with pytest.raises(AttemptPostponed) as postponed:
+        host.run()
+    subprocess.run(["sh", "-c", str(postponed.value).split("`")[1]], check=True)
+    assert host.run() == "next\n"
+
+
+def test_a_task_that_has_gone_does_not_count_as_cancelled(tmp_path):
+    """The retention removes a task with an unknown outcome, whether or not its command runs."""
+    with FakeDaemon(tmp_path, queue_get=nefia.NotFound("gone", is_gone=True)):
+        assert not _is_cancelled(nefia.Client(tmp_path / "admin.sock"), "7")
 
 
 def test_a_command_does_not_run_beside_its_own_earlier_attempt(host):

@@ -3,6 +3,8 @@
 import os
 import shutil
 import subprocess
+import sys
+import tempfile
 
 import pytest
 
@@ -87,3 +89,25 @@ def test_idle_connections_are_bounded_and_end_with_the_worker(monkeypatch):
 def test_without_an_idle_time_no_connection_is_kept():
     with Connections(IDLE, idle_seconds=0) as connections:
         assert use(connections, "a").has_ended
+
+
+KILLED_WORKER = """
+import os, signal
+from nefia.cli.tasks.ssh_connections import Connections, SshCommand
+connection = Connections(SshCommand(["true"]), 1).take("a", os.environ)
+os.kill(os.getpid(), signal.SIGKILL)
+"""
+
+
+def test_a_worker_deletes_the_directories_of_killed_workers_only(monkeypatch):
+    with tempfile.TemporaryDirectory(dir="/tmp") as parent:  # A socket needs a short path.
+        monkeypatch.setenv("TMPDIR", parent)
+        monkeypatch.setattr(tempfile, "tempdir", parent)
+        os.mkdir(f"{parent}/nefia-ssh-being-made")
+        with Connections(IDLE, idle_seconds=3600) as living:
+            use(living, "a")
+            in_use = set(os.listdir(parent))
+            subprocess.run([sys.executable, "-c", KILLED_WORKER], check=False)
+            assert set(os.listdir(parent)) > in_use
+            with Connections(IDLE, idle_seconds=3600):
+                assert set(os.listdir(parent)) == in_use

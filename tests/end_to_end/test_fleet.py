@@ -1,6 +1,7 @@
 """The worker of docs/start/fleet.md with a real sshd, which listens on a host of the test."""
 
 import json
+import subprocess
 import os
 import signal
 import subprocess
@@ -97,21 +98,25 @@ def test_a_command_that_outlives_its_connection_holds_up_its_host(fleet):
     v1 = fleet.push(f"{DROP}; {wait}; echo v1 >>lost", host="cut")
     v2 = fleet.push("echo v2 >>lost", host="cut", max_attempts=1)
     assert fleet.result_of_one_run(*v1)["output"].endswith(OUTCOME_UNKNOWN)
-    until(lambda: f"nefia queue remove {v1[0]}" in fleet.task(v2[0])["error"], "the next waits")
+    until(lambda: f"task {v1[0]} " in fleet.task(v2[0])["error"], "the next waits")
     (fleet.directory / "go").touch()
     assert fleet.result_of_one_run(*v2)["exit_code"] == 0
     assert (fleet.directory / "lost").read_text() == "v1\nv2\n"
 
 
-def test_a_host_goes_on_beside_a_command_that_is_cancelled_or_removed(fleet):
+def test_a_host_goes_on_beside_a_command_that_is_cancelled_or_has_lost_its_mark(fleet):
     hanging, begun = fleet.push("sleep 1000", host="stuck")
     lost = fleet.push(f"{DROP}; sleep 1000", host="stuck")
     last = fleet.push("true", host="stuck")
     until(begun.exists, "the first command runs")
     fleet.daemon.ok("queue", "cancel", hanging)
     fleet.result_of_one_run(*lost)
-    until(lambda: fleet.task(last[0])["error"], "the last command waits")
     fleet.daemon.ok("queue", "remove", lost[0])
+    behind = f"task {lost[0]} "
+    until(lambda: behind in fleet.task(last[0])["error"], "the last command waits")
+    token = fleet.task(last[0])["token"]
+    until(lambda: fleet.task(last[0])["token"] > token + 1, "it waits on without that task")
+    subprocess.run(["sh", "-c", fleet.task(last[0])["error"].split("`")[1]], check=True)
     assert fleet.result_of_one_run(*last)["exit_code"] == 0
 
 

@@ -126,11 +126,21 @@ class RemoteCommand(Dialogue):
         return int(report) if report and report.isdigit() else None
 
 
-def _take_mark(task: Task, marker: str, cancelled: Collection[str]) -> str:
-    """Return the script's part that takes the mark. Names of queues are too free for a file."""
+def removal_of_mark(task: Task, earlier: str) -> str:
+    """Return the command for the host after which `task` runs beside the task `earlier`."""
+    return f"rm /tmp/nefia-*/{_line_of(task)}.*.{earlier}"
+
+
+def _line_of(task: Task) -> str:
+    """Return what the marks of one queue and host begin with. Their names are too free for that."""
     line = f"{task.queue}\0{task.host}".encode(errors="surrogatepass")
+    return blake2b(line, digest_size=8).hexdigest()
+
+
+def _take_mark(task: Task, marker: str, cancelled: Collection[str]) -> str:
+    """Return the script's part that takes the mark."""
     return _TAKE_MARK.format(
-        line=blake2b(line, digest_size=8).hexdigest(),
+        line=_line_of(task),
         run=os.urandom(8).hex(),
         task=word(task.id),
         cancelled=" ".join(map(word, cancelled)),

@@ -3,15 +3,20 @@
 Each connection is an ssh master of its own, outside the processes of any attempt, and serves one
 attempt at a time. So stopping an attempt cuts off no other. A connection is kept only if its
 command has ended cleanly. After anything else it is closed, as it would be without sharing.
+
+A connection has a directory, on which the worker holds a lock. A worker that is killed leaves the
+directory behind, but not the lock. So each worker begins by deleting the directories without one.
 """
 
+import fcntl
 import os
+import shutil
 import subprocess
 import tempfile
 import threading
 import time
-from collections.abc import Mapping
-from contextlib import ExitStack, suppress
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Self
 
@@ -25,6 +30,8 @@ MAX_DIRECTORY_BYTES = 50
 """A socket's path has at most 107 bytes, and ssh adds 17 to the name while it binds."""
 MAX_LOG_BYTES = 8 * 1024
 
+_PREFIX = "nefia-ssh-"
+_LOG = "log"
 _MASTER = ("ControlMaster=yes", "ControlPersist=no", "RemoteCommand=none")
 _UNTRUSTED = b"Host key verification failed"
 _CHANGED_KEY = b"REMOTE HOST IDENTIFICATION HAS CHANGED"
@@ -39,9 +46,9 @@ class Connection:
         self.is_clean = False
         """True if its last command has ended, and nothing of it is left on the connection."""
         with ExitStack() as stack:
-            directory = Path(stack.enter_context(_private_directory()))
+            directory = stack.enter_context(_private_directory())
             self._socket = directory / "socket"
-            self._log = directory / "log"
+            self._log = directory / _LOG
             route = ssh.route_to(host, environment, directory)
             self._lines_that_add_keys = ssh.lines_that_add_keys(host, route)
             last = (*route.options, "-S", str(self._socket).replace("%", "%%"))
@@ -95,11 +102,39 @@ class Connection:
         self._stack.close()
 
 
-def _private_directory() -> tempfile.TemporaryDirectory[str]:
+def _parent_directory() -> Path:
     parent = tempfile.gettempdir()
-    if len(os.fsencode(parent)) > MAX_DIRECTORY_BYTES:
-        parent = "/tmp"
-    return tempfile.TemporaryDirectory(prefix="nefia-ssh-", dir=parent, ignore_cleanup_errors=True)
+    return Path(parent if len(os.fsencode(parent)) <= MAX_DIRECTORY_BYTES else "/tmp")
+
+
+@contextmanager
+def _private_directory() -> Iterator[Path]:
+    with tempfile.TemporaryDirectory(
+        prefix=_PREFIX, dir=_parent_directory(), ignore_cleanup_errors=True
+    ) as name:
+        directory = Path(name)
+        with _locked(directory):
+            (directory / _LOG).touch()  # Until now, another worker must not take it for abandoned.
+            yield directory
+
+
+@contextmanager
+def _locked(directory: Path) -> Iterator[None]:
+    """Raises OSError if the directory is locked already, or is a link."""
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def _delete_abandoned_directories() -> None:
+    for directory in _parent_directory().glob(f"{_PREFIX}*"):
+        with suppress(OSError):
+            if directory.lstat().st_uid == os.geteuid() and (directory / _LOG).exists():
+                with _locked(directory):
+                    shutil.rmtree(directory)
 
 
 class Connections:
@@ -114,6 +149,7 @@ class Connections:
         self._is_closed = threading.Event()
 
     def __enter__(self) -> Self:
+        _delete_abandoned_directories()
         threading.Thread(target=self._sweep, name="nefia-connections", daemon=True).start()
         return self
 

@@ -34,7 +34,7 @@ from nefia.base.system import signal_name
 from nefia.base.text import format_duration, printable
 from nefia.cli.output import is_data, json_line, write_data
 from nefia.cli.sessions.ssh import EXIT_SSH_FAILED
-from nefia.cli.tasks.remote import RemoteCommand
+from nefia.cli.tasks.remote import RemoteCommand, removal_of_mark
 from nefia.cli.tasks.result import CommandResult
 from nefia.cli.tasks.ssh_command import NoConnection
 from nefia.cli.tasks.ssh_connections import Connection, Connections
@@ -412,7 +412,7 @@ class TaskCommand:
     def _postpone(self, task: Task, earlier: str) -> AttemptPostponed:
         reason = f"the command of task {earlier} still runs on the host; wait, or end it there"
         if earlier != task.id:
-            reason += f", or run `nefia queue remove {earlier}` to go on beside it"
+            reason += f", or run `{removal_of_mark(task, earlier)}` there to go on beside it"
         self._print(task, f"postponed, since {reason}", None, CommandResult(EXIT_NOT_RUN, "", 0))
         age = datetime.fromisoformat(task.updated_at) - datetime.fromisoformat(task.created_at)
         shortest, longest = BUSY_HOST_SECONDS

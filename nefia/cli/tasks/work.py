@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from nefia.base.errors import InvalidArgument, NefiaError, NotFound
+from nefia.base.errors import InvalidArgument, NefiaError
 from nefia.cli.completion import queue_names
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import duration, streaming
@@ -40,11 +40,9 @@ def _exit_codes(
 
 
 def _is_cancelled(client: Client, task_id: str) -> bool:
-    """A task that was removed counts as cancelled. One that cannot be read now does not."""
+    """A task that has gone does not count. Its retention may have ended while its command runs."""
     try:
         return client.task(task_id).state == "cancelled"
-    except NotFound:
-        return True
     except NefiaError:
         return False
 
