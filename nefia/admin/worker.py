@@ -6,6 +6,7 @@ import os
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
+from contextlib import nullcontext
 from typing import Any, Literal
 
 from msgspec.structs import replace
@@ -13,6 +14,7 @@ from msgspec.structs import replace
 from nefia.admin.courier import Courier
 from nefia.admin.held_tasks import MAX_TASKS, Held, HeldTasks
 from nefia.admin.held_tasks import Lease as Lease
+from nefia.admin.overrun import Overrun, overrun_of
 from nefia.admin.reports import AttemptFailed, Outcome
 from nefia.admin.task_text import error_text
 from nefia.admin.termination import exits_deferred, sigterm_deferred
@@ -35,6 +37,8 @@ class Worker:
 
     After `time_limit` seconds the attempt fails and the lease ends, so that another worker can take
     the task. Python cannot interrupt `do`. This worker waits for it, and discards what it returns.
+    In the main thread of a service that is declared as a worker, it waits for 30 seconds only. It
+    then ends the process, which nefia starts again.
 
     While tasks are very short, a few milliseconds' worth are claimed and reported together. A crash
     then repeats those. With `claim_ahead=False`, each task is reported before the next begins.
@@ -104,19 +108,21 @@ class Worker:
         with (
             exits_deferred(self.stop, lambda: self._is_in_task),
             sigterm_deferred(self.stop),
+            overrun_of(self._time_limit) as overrun,
             courier,
         ):
             while not self._stopping:
                 courier.claim()
                 while held := courier.begin():
-                    self._attempt(held, courier)
+                    self._attempt(held, courier, overrun)
 
-    def _attempt(self, held: Held, courier: Courier) -> None:
+    def _attempt(self, held: Held, courier: Courier, overrun: Overrun | None) -> None:
         """Call `do`, and give its outcome to the courier."""
         task = held.task
         pid = os.getpid()
         try:
-            result = self._call(held)
+            with overrun.watching(task.id) if overrun else nullcontext():
+                result = self._call(held)
             if os.getpid() != pid:  # It would run the parent's next tasks a second time.
                 raise SystemExit
         except AttemptFailed as failure:

@@ -70,6 +70,7 @@ from nefia.node.monitors.standbys import StandbyMonitor
 from nefia.node.monitors.state_digest import DigestChecker
 from nefia.node.monitors.state_limit import StateLimiter
 from nefia.node.monitors.takeover import Takeover
+from nefia.node.monitors.unserved_queues import unserved_queues
 from nefia.node.outages.failovers import FailoverRecorder
 from nefia.node.outages.resignations import Resignations
 from nefia.node.placement.detours import Detours
@@ -390,6 +391,7 @@ class Node:
         self.conditions.add_source(self._own_conditions)
         self.conditions.add_source(DeadTasks(self.replica, self._clock).notices)
         self.conditions.add_source(partial(held_up_hosts, self.replica))
+        self.conditions.add_source(partial(unserved_queues, self.replica, self._clock))
         self.conditions.add_source(ScheduledJobs(self.replica, self._clock).notices)
         crash_loops = CrashLoops(self.replica, self._clock, lambda: self.placement.records.existing)
         self.conditions.add_source(crash_loops.notices)

@@ -45,6 +45,7 @@ from nefia.state.queue.order import HostOrders
 from nefia.state.queue.schedules import Job, scheduled_jobs
 from nefia.state.queue.successes import Successes
 from nefia.state.queue.tasks import Queue, interned
+from nefia.state.queue.unserved import Unserved, unserved_queues
 from nefia.state.records import (
     KINDS,
     AnswerOutcome,
@@ -788,6 +789,9 @@ class Machine:
     def host_orders(self) -> HostOrders:
         """The order of each host's tasks. Only read it."""
         return self._queue.order
+
+    def unserved_queues(self, before_ms: int) -> Iterator[Unserved]:
+        return unserved_queues(self._queue, before_ms)
 
     def scheduled_jobs(self) -> list[Job]:
         return [*scheduled_jobs(self._queue)]

@@ -6,8 +6,8 @@ import trio
 from nefia.admin.why import degradations
 from nefia.api import history
 from nefia.api.remarks.crashes import ServiceKeepsFailing
-from nefia.api.remarks.tasks import JobFailed, JobNotRun
-from nefia.node.monitors import crash_loops, scheduled_jobs
+from nefia.api.remarks.tasks import JobFailed, JobNotRun, QueueNotServed
+from nefia.node.monitors import crash_loops, scheduled_jobs, unserved_queues
 from tests.node.cluster import Cluster
 from tests.node.conditions import told
 
@@ -129,6 +129,20 @@ async def test_only_a_scheduled_task_becomes_overdue(alone: Cluster) -> None:
     assert [each.queue for each in shown(alone, JobNotRun)] == ["report"]
     await alone.ask("n1", "queue_remove", ids=["2"])
     assert alone.up["n1"].machine.scheduled_jobs() == []
+
+
+async def test_a_queue_that_no_worker_serves_alerts(alone: Cluster, monkeypatch) -> None:
+    monkeypatch.setattr(unserved_queues, "UNSERVED_MS", OVERDUE * 1000)
+    for _ in range(2):
+        await alone.push("n1", {}, queue="report")
+    await trio.sleep(OVERDUE - 1)
+    assert not shown(alone, QueueNotServed)
+    await trio.sleep(LASTED)
+    [notice] = shown(alone, QueueNotServed)
+    assert (notice.queue, notice.task, notice.ready) == ("report", 1, 2)
+    await claim(alone)
+    await trio.sleep(LASTED)
+    assert told(alone) == ["+queue_not_served", "-queue_not_served"]
 
 
 async def test_periods_may_wait_behind_a_long_run(alone: Cluster) -> None:

@@ -144,6 +144,38 @@ class JobNotRun(Notice, tag="job_not_run"):
         return self.other_hosts > former.other_hosts
 
 
+class QueueNotServed(Notice, tag="queue_not_served"):
+    """A queue's first task has been ready for five minutes, and no worker has had it, or a task
+    ahead of it. A wait behind a task that is within its time limit, or behind a host's earlier
+    command, does not count. It is a notice, so that it blocks no restart."""
+
+    headline = "no worker serves the queue {queue}"
+    remedy = (
+        "Check with `nefia service list` that its worker runs, and that the worker and the "
+        "producer spell the queue and the host alike. Restart a worker that hangs. If the state is "
+        "full, make room, since claims wait for that. If the tasks are not needed, delete them "
+        "with `nefia queue remove --queue NAME --state pending`."
+    )
+    alerts = True
+    scope = "cluster"
+    is_replicated = True
+    subject_fields = ("queue",)
+    queue: Public[str]
+    task: int
+    """The id of the first task that waits."""
+    host: Public[str]
+    """Its host. Empty if it is for any worker."""
+    ready: int
+    """How many tasks of the queue are ready."""
+    waited_ms: int
+    """For how long no worker has served that task, or one ahead of it."""
+
+    def fact(self) -> str:
+        task = _named(self.task, self.host, self.queue)
+        others = f", where {self.ready} tasks are ready" if self.ready > 1 else ""
+        return f"for {rough_duration(self.waited_ms)}, no worker has claimed {task}{others}"
+
+
 class HostHeldUp(Notice, tag="host_held_up"):
     """A command of `nefia queue work --ssh` waits for a retry, and so do the later commands for its
     host, since they run in order. Other hosts go on."""

@@ -1,6 +1,7 @@
 """Prometheus metrics: counters and histograms that are kept, and gauges from the current status."""
 
 import collections
+import time
 from collections.abc import Iterable, Iterator
 from datetime import datetime
 
@@ -292,6 +293,12 @@ def _queues(page: QueuePage | None) -> Iterator[Metric]:
     tasks = GaugeMetricFamily(
         "nefia_queue_tasks", "Tasks in this node's state.", labels=["queue", "state"]
     )
+    ages = GaugeMetricFamily(
+        "nefia_queue_oldest_ready_age_seconds",
+        "How long the queue's oldest ready task has been ready; 0 if none is.",
+        labels=["queue"],
+    )
+    now = time.time()
     for queue, counts in sorted(page.queues.items()) if page else ():
         tasks.add_metric([queue, "pending"], counts.pending)
         tasks.add_metric([queue, "leased"], counts.leased)
@@ -299,6 +306,9 @@ def _queues(page: QueuePage | None) -> Iterator[Metric]:
         tasks.add_metric([queue, "dead"], counts.dead)
         tasks.add_metric([queue, "cancelled"], counts.cancelled)
         tasks.add_metric([queue, "ready"], counts.ready)
+        ready_at = _timestamp(counts.oldest_ready_at) or now
+        ages.add_metric([queue], max(0.0, now - ready_at))
     yield tasks
+    yield ages
     more = page is not None and page.cursor is not None
     yield _gauge("queues_left_out", "Whether there are more queues than are exported.", more)

@@ -103,6 +103,7 @@ def test_load_balancers_follow_the_leader(three: tuple[Cluster, dict[str, str]])
     metrics = text(at[leader.node_id] + "/metrics")
     assert "nefia_is_leader 1.0" in metrics
     assert 'nefia_queue_tasks{queue="mail",state="pending"} 1.0' in metrics
+    assert 'nefia_queue_oldest_ready_age_seconds{queue="mail"}' in metrics
     assert count(metrics, "log_write_seconds_count") > 0
 
     assert count(metrics, "apply_seconds_count") > 0
