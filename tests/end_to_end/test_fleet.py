@@ -1,7 +1,6 @@
 """The worker of docs/start/fleet.md with a real sshd, which listens on a host of the test."""
 
 import json
-import subprocess
 import os
 import signal
 import subprocess

@@ -58,7 +58,9 @@ ROOM_MUTANTS = (
         "kept_ms = OUTCOME_MEMORY_MS",
         PROMISES,
     ),
-    _room("a failed command is evicted", FINISHED, "elif has_failed(task):", "elif False:", PROMISES),
+    _room(
+        "a failed command is evicted", FINISHED, "elif has_failed(task):", "elif False:", PROMISES
+    ),
     _room(
         "a key goes with its task", TASKS, "self.spent.spend(task, expires_ms)", "pass", PROMISES
     ),
