@@ -1,6 +1,7 @@
 """The list of features, from which the command line, the dispatcher and the daemon are assembled.
 
-Importing it imports none of them, so that a command loads only its own module.
+Importing it imports none of them, so that a command loads only its own module. No other module of
+the base system imports the hub: without its line in `FEATURES`, its packages can be deleted.
 """
 
 from __future__ import annotations
@@ -36,6 +37,8 @@ class Feature(NamedTuple):
     """Modules of `package`, each with a top-level command of the same name."""
     in_daemon: Loader | None = None
     """None if the node itself implements the feature."""
+    in_commands: str = ""
+    """Its `cli.feature_parts.CommandPart`, as `module:class`, if it adds to others' commands."""
 
 
 def _needs_hub(services: Sequence[ServiceConfig]) -> bool:
@@ -53,6 +56,12 @@ def _load_hub() -> DaemonPart:
     return DaemonPart(owners, HubServices)
 
 
+_HUB = Feature(
+    "nefia.cli.hub",
+    ("setup", "tunnel", "portal", "person"),
+    in_daemon=Loader(_needs_hub, _load_hub),
+    in_commands="nefia.cli.hub.feature:HubInCommands",
+)
 FEATURES = {
     "cluster": Feature("nefia.cli", ("cluster", "cert", "config", "service", "data", "watch")),
     "backups": Feature("nefia.cli", ("backup", "restore", "snapshot")),
@@ -60,9 +69,7 @@ FEATURES = {
     "kv": Feature("nefia.cli", ("kv",)),
     "alerts": Feature("nefia.cli", ("alerts",)),
     "tools": Feature("nefia.cli", ("bench", "drill", "mcp")),
-    "hub": Feature(
-        "nefia.cli.hub", ("setup", "tunnel", "portal", "person"), Loader(_needs_hub, _load_hub)
-    ),
+    "hub": _HUB,
 }
 IN_DAEMON = tuple(each.in_daemon for each in FEATURES.values() if each.in_daemon)
 

@@ -6,6 +6,8 @@ from pathlib import Path
 
 from tests import ROOT
 
+HUB = ("nefia.hub", "nefia.portal", "nefia.cli.hub")
+"""The packages that the base system does without."""
 MODULES = {
     ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__"): path
     for path in sorted((ROOT / "nefia").rglob("*.py"))

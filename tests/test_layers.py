@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests import ROOT
-from tests.source_modules import MODULES, tree_of, within
+from tests.source_modules import HUB, MODULES, tree_of, within
 
 pytestmark = pytest.mark.slow
 
@@ -292,6 +292,15 @@ def test_imports_go_down() -> None:
     found = {module: upward_imports(module, tree_of(path)) for module, path in MODULES.items()}
     del found["nefia"]  # It lists the public names, and imports none before its use.
     assert {module: names for module, names in found.items() if names} == {}
+
+
+def test_only_the_list_of_features_reaches_into_the_hub() -> None:
+    def is_hub(module: str) -> bool:
+        return any(within(module, package) for package in HUB)
+
+    graph = import_graph()
+    reaching = [each for each in graph if not is_hub(each) and any(map(is_hub, graph[each]))]
+    assert reaching == ["nefia.features"]
 
 
 def test_modules_have_no_import_cycle() -> None:

@@ -47,7 +47,6 @@ from nefia.cli.provider_preview import show_left_behind
 lazy from nefia.api.remarks.node import VirtualIpOnOtherLink
 lazy from nefia.base.secret_files import UnusableFile
 lazy from nefia.cli.config_staging import staged_bundle
-lazy from nefia.cli.hub.upgrade_notes import notes_on_vpn
 lazy from nefia.cli.reload_order import require_standbys_first
 lazy from nefia.config import Config
 lazy from nefia.config.environment import with_env_file
@@ -120,7 +119,6 @@ def check(setup: Setup, file: str | None) -> None:
         notes.append(f"A push from here would be refused: {error.message}.")
     notes += notes_before_upgrade(setup, config)
     warnings = [*check_scripts.warnings(config)]
-    notes += notes_on_vpn(setup, config)
     verdict = "is valid, but a check cannot work" if warnings else "is correct"
     stop_ms = round(sum(map(planned_stop_seconds, config.services)) * 1000)
     found = {"file": config.path, "notes": [*warnings, *notes], "stop_timeout_ms": stop_ms}

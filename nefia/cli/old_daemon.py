@@ -9,7 +9,7 @@ from nefia.admin.client import AdminClient
 from nefia.base.errors import NefiaError, NewerFormat
 from nefia.base.feature_levels import HOW_TO_UPGRADE, NEWEST_LEVEL, OLDEST_LEVEL
 from nefia.cli.framework import Setup
-lazy from nefia.cli.hub.forwarding_steps import forwarding_steps
+lazy from nefia.cli.feature_parts import command_parts
 lazy from nefia.config import Config
 lazy from nefia.config.validation.findings import Check, Finding
 lazy from nefia.config.validation.former_stops import check_stops
@@ -67,7 +67,7 @@ def notes_before_upgrade(setup: Setup, config: Config) -> list[str]:
     if status_before_upgrade(setup) is None:
         return []
 
-    return [*forwarding_steps(setup, config)]
+    return [note for part in command_parts() for note in part.notes_before_upgrade(setup, config)]
 
 
 def _check_public_members(status: dict[str, Any], config: Config) -> Iterator[Finding]:

@@ -58,10 +58,9 @@ from nefia.cli.output import (
 from nefia.cli.paging import all_pages
 lazy from nefia.admin.client import Answer
 lazy from nefia.api.status import Status
+lazy from nefia.cli.feature_parts import command_parts
 lazy from nefia.cli.formats import to_yaml
-lazy from nefia.cli.hub.tunnel.policy_file import document
 lazy from nefia.cli.snapshot_changes import changes
-lazy from nefia.hub.access.edits import shown
 lazy from nefia.state.commands.cluster import VpnInRestore
 lazy from nefia.state.records import AccessPolicy
 lazy from nefia.state.restore import encode_step, require_level, steps
@@ -211,7 +210,10 @@ def _print_policy(summary: Summary, service: str | None) -> None:
         raise InvalidArgument("the snapshot has several tunnels", hint=hint)
     if service is not None and service not in policies:
         raise NotFound(f"the snapshot has no tunnel {service}", hint=f"it has {listed(tunnels)}")
-    values = document(shown(policies[service or tunnels[0]]))
+    parts = command_parts()
+    if not parts:
+        raise NotFound("this nefia was built without the hub, so it cannot print a policy")
+    values = parts[0].policy_document(policies[service or tunnels[0]])
     if not show_data(values):
         write_data(to_yaml(values, sys.stdout.encoding))
 

@@ -190,9 +190,9 @@ class TestADrill:
             detail = SimpleNamespace(peer_count=peer_count)
             return SimpleNamespace(name=name, wanted=wanted, detail=detail)
 
-        monkeypatch.setattr("nefia.cli.drill.try_test", lambda _, name: name)
+        monkeypatch.setattr("nefia.cli.hub.feature.try_test", lambda _, name: name)
         services = [service("wg0", 0), service("web", None), service("wg1", 3, wanted=False)]
-        assert drill._test_tunnels(answering(Mock(services=services))) == ["wg0"]
+        assert drill._test_clients(answering(Mock(services=services))) == ["wg0"]
 
     def test_it_learns_the_cause_of_an_election(self):
         what = Mock(spec=Elected, cause="the leader was silent")

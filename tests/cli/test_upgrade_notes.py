@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from nefia.cli.framework import Setup
-from nefia.cli.hub.upgrade_notes import notes_on_vpn
+from nefia.cli.old_daemon import notes_before_upgrade
 from nefia.config.schema.services import WireguardConfig
 from nefia.state.codec import RECORDS
 from nefia.state.records import Identity, KeyValue, TunnelPeer
@@ -23,7 +23,8 @@ INVITATION = {"owner": None, "replaces": None, "person": None, "group_in_force":
 
 
 @pytest.mark.parametrize("level", [11, 12])
-def test_it_names_them_only_before_the_upgrade(tmp_path, level):
+def test_it_names_them_only_before_the_upgrade(tmp_path, monkeypatch, level):
+    monkeypatch.setattr("nefia.cli.hub.feature.forwarding_steps", lambda *_: [])
     setup = Setup()
     setup.state_dir = str(tmp_path)
     config = Mock(services=[WireguardConfig(name="wg0", config=tmp_path / "wg0.conf")])
@@ -45,7 +46,7 @@ def test_it_names_them_only_before_the_upgrade(tmp_path, level):
         tunnel_list={"peers": peers, "cursor": None},
         tunnel_invitations={"invitations": invitations, "cursor": None},
     ):
-        notes = " ".join(notes_on_vpn(setup, config))
+        notes = " ".join(notes_before_upgrade(setup, config))
     for name in ("phone of wg0", "labelled", "groupless", "for-bob"):
         assert (name in notes) == (level == 11)
     assert "laptop" not in notes

@@ -53,13 +53,13 @@ from nefia.tls.keystore import (
     write_file,
     write_files,
 )
+lazy from nefia.cli.feature_parts import command_parts
 lazy from nefia.config import ClusterConfig, Config, find_config, place_of_config, resolve_state_dir
 lazy from nefia.config.parsing.writer import has_only_comments, with_cluster, with_section
 lazy from nefia.config.schema.top_level import tls_files
 lazy from nefia.config.service_files import File
 lazy from nefia.config.validation.root_only import why_not_root_only
 lazy from nefia.daemon.runtime import make_state_dir
-lazy from nefia.hub.link.joining import require_free_links
 lazy from nefia.migrations import carried_over
 lazy from nefia.provisioning.join_answer import JoinAnswer
 lazy from nefia.provisioning.join_files import JoinedFiles, differs
@@ -327,7 +327,8 @@ def _write_files(
     answer: JoinAnswer, token: Token, config: Path, address: str, state_dir: str | None
 ) -> None:
     """Write all files, nefia.yaml last. Conflicts and unsafe paths are refused before any write."""
-    require_free_links(answer)
+    for part in command_parts():
+        part.require_joinable(answer)
     joined = JoinedFiles.of(answer)
     directory = config.parent
     for name, content in _operator_files(answer.trust, answer.sealed_key, token).items():

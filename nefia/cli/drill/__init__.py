@@ -7,8 +7,7 @@ evaluates the evidence without any I/O.
 import click
 
 from nefia.admin.client import connect
-from nefia.api.cluster import GetMembers
-from nefia.base.errors import EXIT_FAILED, DrillRefused, InvalidArgument, NefiaError
+from nefia.base.errors import EXIT_FAILED, DrillRefused, InvalidArgument
 from nefia.cli.confirmation import confirm
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import duration, yes_option
@@ -17,8 +16,7 @@ from nefia.cli.processes import server_of
 from nefia.cli.trial_tasks import note_leftovers
 lazy from nefia.cli.drill.runner import Drill, DrillKind, DrillRunner, prepare
 lazy from nefia.cli.drill.verdict import DrillReport, judge
-lazy from nefia.cli.hub.probe import try_test
-lazy from nefia.cli.hub.probe.report import Report
+lazy from nefia.cli.feature_parts import ClientTest, command_parts
 
 KINDS = ("transfer", "kill", "freeze")
 MAX_PATIENCE_SECONDS = 600.0
@@ -74,7 +72,7 @@ def drill(setup: Setup, /, kind: str, yes: bool, patience: float) -> int:
     evidence, left = runner.run()
     report = judge(evidence)
     note_leftovers(left, runner.queue)
-    tests = _test_tunnels(setup) if plan.services and report.after else []
+    tests = _test_clients(setup) if plan.services and report.after else []
     if not show_data(report.to_json() | {"tunnel_tests": tests}):
         _show(report)
         for test in tests:
@@ -82,20 +80,11 @@ def drill(setup: Setup, /, kind: str, yes: bool, patience: float) -> int:
     return 0 if report.passed else EXIT_FAILED
 
 
-def _test_tunnels(setup: Setup) -> list[Report]:
-    """Be a client of each tunnel on the new leader."""
-    try:
-        services = setup.call(GetMembers()).services
-    except NefiaError as error:
-        note(f"A client's path was not tested: {error.message}")
-        return []
-    tunnels = (
-        it for it in services if it.wanted and it.detail and it.detail.peer_count is not None
-    )
-    return [try_test(setup, each.name) for each in tunnels]
+def _test_clients(setup: Setup) -> list[ClientTest]:
+    return [test for part in command_parts() for test in part.test_clients(setup)]
 
 
-def _show_test(test: Report) -> None:
+def _show_test(test: ClientTest) -> None:
     line("")
     for text in test.summary():
         line(text)

@@ -9,7 +9,6 @@ from nefia.api.hub.tunnels import TunnelList
 from nefia.base.errors import NefiaError
 from nefia.cli.framework import Setup
 from nefia.cli.hub.forwarding_steps import MARK
-from nefia.cli.old_daemon import status_before_upgrade
 from nefia.cli.paging import all_pages
 from nefia.cli.snapshot import named
 lazy from nefia.config import Config
@@ -19,9 +18,9 @@ lazy from nefia.state.records import Identity, TunnelPeer
 
 
 def notes_on_vpn(setup: Setup, config: Config) -> list[str]:
-    """Ask the daemon that has not been upgraded yet."""
+    """Call it only while the cluster has not been upgraded."""
     tunnels = [each.name for each in config.services if isinstance(each, WireguardConfig)]
-    if not tunnels or status_before_upgrade(setup) is None:
+    if not tunnels:
         return []
     notes = _on_undone_peers(setup)
     for service in tunnels:
