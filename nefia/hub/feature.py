@@ -41,7 +41,6 @@ from nefia.hub.actions.provider_change import ProviderChange
 from nefia.hub.actions.recheck_admin import RecheckAdmin
 from nefia.hub.actions.rechecks import Rechecks
 from nefia.hub.actions.reissuing import Reissuing
-from nefia.hub.actions.restore import RestoreActions
 from nefia.hub.actions.rule_admin import RuleAdmin
 from nefia.hub.answers.watches import Watches
 from nefia.hub.connections.replication import Replication
@@ -83,7 +82,6 @@ def owners(context: Context) -> list[object]:
         ConnectionLogActions(gate),
         DefaultDns(gate),
         DnsActions(hubs),
-        RestoreActions(hubs),
         grants,
         people := PersonAdmin(gate),
         Inviting(gate, people),

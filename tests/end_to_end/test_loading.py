@@ -48,6 +48,6 @@ def test_a_takeover_imports_nothing_and_a_request_imports_the_hub(workdir):
         assert "nefia.node.node" in new.imported
         assert HUB not in new.imported
 
-        assert new.call("snapshot_records")["records"] == []
+        assert new.call("person_list")["people"] == []
         assert HUB in new.imported
         assert HUB not in old.imported

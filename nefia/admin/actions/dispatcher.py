@@ -11,7 +11,7 @@ from functools import partial
 from typing import TypeAlias
 from weakref import WeakKeyDictionary
 
-from nefia.admin.actions import backups, cluster, kv, queue, service, session
+from nefia.admin.actions import backups, cluster, kv, queue, restore, service, session
 from nefia.admin.actions.action import Action, actions_of
 from nefia.admin.actions.context import Context, to_forward
 from nefia.admin.actions.relay import forward_all, new_request_id, perform_all
@@ -72,6 +72,7 @@ class Dispatcher:
             kv.KvActions(context),
             service.ServiceActions(context),
             backups.BackupActions(context),
+            restore.RestoreActions(context),
         ]
         self.actions: dict[str, Action] = {}
         self._handlers: dict[str, object] = {}

@@ -3,12 +3,14 @@
 from base64 import b64encode
 from collections.abc import Sequence
 
+import trio
 from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
+from nefia.admin.actions.context import Context
 from nefia.api import cluster as api
 from nefia.base.errors import InvalidArgument
-from nefia.hub.hubs import Hubs
+from nefia.base.threads import in_thread
 from nefia.raft.timing import first_of_next_epoch
 from nefia.state.codec import RECORDS
 from nefia.state.commands import EndRestore
@@ -20,10 +22,10 @@ PAGE_BYTES = 256 * 1024
 
 
 class RestoreActions:
-    def __init__(self, hubs: Hubs) -> None:
-        self._context = hubs.context
-        self._node = hubs.node
-        self._hubs = hubs
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._node = context.node
+        self._threads = trio.CapacityLimiter(1)
         self._listing: list[KeyValue] | None = None
         """The records whose pages are being read."""
 
@@ -34,7 +36,7 @@ class RestoreActions:
         listing = self._listing
         if listing is None or request.cursor == "0":
             records = machine.kv.table.snapshot()
-            listing = await self._hubs.in_thread(lambda: [*records])
+            listing = await in_thread(lambda: [*records], limiter=self._threads)
         page = _page(listing, int(request.cursor))
         self._listing = listing if page.cursor else None
         return replace(page, has_peers=has_peers)
