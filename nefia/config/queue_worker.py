@@ -38,7 +38,7 @@ def with_workers_timeout(worker: ServiceBase) -> ServiceBase:
 
 
 def compared_stop_timeout(service: ServiceBase) -> dict[str, object]:
-    """Return `stop_timeout` for the search for drift. In 0.9.0 a worker has its kind's default."""
+    """Return `stop_timeout` for the search for drift, in the form in which 0.10.0 sends it."""
     compared: dict[str, object] = {"stop_timeout is the workers'": service.has_workers_timeout}
     if service.has_workers_timeout:
         compared["stop_timeout"] = fields(type(service)).stop_timeout.default

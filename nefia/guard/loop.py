@@ -444,7 +444,9 @@ class GuardLoop:
         output = child.mask.output(child.tail)
         detail = describe_exit(code, output.encode())
         spawn = child.spawn
-        if code != 0:
+        has_not_mounted = spawn.is_hook and bool(sandbox.refused_mount(output, self._support.unit))
+        has_failed = code != 0 or has_not_mounted
+        if has_failed:
             detail += sandbox.hint(
                 output,
                 self._support.unit,
@@ -454,7 +456,7 @@ class GuardLoop:
             )
         elif spawn.is_main and self._children.has_new_process(spawn.run):
             detail += IN_BACKGROUND
-        self._machine.done(boottime(), spawn.number, failed=code != 0, detail=detail)
+        self._machine.done(boottime(), spawn.number, failed=has_failed, detail=detail)
 
     def _close(self, fd: int) -> None:
         if self._handlers.pop(fd, None):

@@ -433,6 +433,7 @@ def _execute(
         sandbox.require_writable(spawn.declared)
         if spawn.is_confined:
             sandbox.confine(spawn.declared)
+        environment = sandbox.mail_variables() | dict(environment)
         if spawn.directory:
             _enter(spawn.directory)
         programs = _find(spawn.argv[0], environment)

@@ -5,14 +5,20 @@ A hint goes by the command's output alone, since the guard must not wait for a d
 
 import os
 import re
+from collections.abc import Callable
 from contextlib import suppress
-from pathlib import PurePath
+from pathlib import Path, PurePath
 
 from nefia.config.schema.service_base import SCRATCH, Declared
 from nefia.linux import landlock
 
-WRITABLE = ("/etc", "/var", "/run", "/tmp", "/dev", "/proc", "/sys")
-"""The sandbox leaves these writable. If one is read-only, the disk or a mount is the cause."""
+PROTECTED = ("/usr", "/boot", "/efi", "/home", "/root")
+"""The guard's unit protects these. If another path is read-only, its mount is the cause."""
+POSTFIX_MAILDROP = "/var/spool/postfix/maildrop"
+MAIL_SPOOLS = (POSTFIX_MAILDROP, "/var/spool/exim4")
+"""A confined command can write there. Each machine delivers its own mail, also as a standby."""
+_NO_MAIL = "/nefia: to send mail, add the service's user to the group postdrop on each node"
+"""Postfix quotes this as a directory that it cannot open."""
 
 _PATH = r"[\w./@+${}-]{1,200}"
 """A path, in which the name of a variable may stand for its masked value."""
@@ -26,6 +32,11 @@ _REFUSED_PATHS = (
 """Where the line of such an error has its path. The first pattern that matches counts."""
 _SQLITE = re.compile(r"attempt to write a readonly database|unable to open database file")
 """SQLite names neither its file nor the error of the system call."""
+_REFUSED_MOUNT = re.compile(
+    r"(?m)^mount(?:: (?P<path>/.*?)|\.\w+| error\(1\)): "
+    r"(?:permission denied|Operation not permitted|must be superuser)"
+)
+"""The words of mount(8), and of its helpers for NFS and CIFS."""
 
 _IN_A_HOME = r"(?<![\w/])/(?:home|root)/"
 _OTHER_SIGNS = {
@@ -44,17 +55,22 @@ _OTHER_SIGNS = {
 """Each pattern matches an error text of libc, and maps to what systemd.exec(5) does to cause it."""
 
 
+def is_protected(path: str) -> bool:
+    return any(map(PurePath(path).is_relative_to, PROTECTED))
+
+
 def require_writable(declared: Declared) -> None:
     """Raise OSError for data that the unit keeps read-only. Only a forked child may call it.
 
     A program with SQLite would start there and pass its check, and refuse each order.
     """
     for directory in filter(os.path.isdir, declared.places):
-        if os.statvfs(directory).f_flag & os.ST_RDONLY and _is_closed(os.path.realpath(directory)):
+        is_read_only = os.statvfs(directory).f_flag & os.ST_RDONLY
+        if is_read_only and is_protected(os.path.realpath(directory)):
             raise OSError(
-                f"its data in {directory} is read-only; on each node, add ReadWritePaths="
-                f"{_for_unit(directory)} with systemctl edit nefia-guard, and restart that unit; "
-                "if it is meant to be read-only, mount it below /var"
+                f"its data in {directory} is read-only; move it to /var/lib or /srv, or on each "
+                f"node add {_opening(directory)} with systemctl edit nefia-guard, and restart that "
+                "unit"
             )
 
 
@@ -64,9 +80,43 @@ def confine(declared: Declared) -> None:
         with suppress(OSError):  # The program could have made it, but cannot once it is confined.
             os.makedirs(directory)
     try:
-        landlock.allow_writes_only_in((*SCRATCH, *declared.places))
+        landlock.allow_writes_only_in((*SCRATCH, *MAIL_SPOOLS, *declared.places))
     except OSError as error:
         raise OSError(f"it cannot be confined to its data with Landlock: {error}") from None
+
+
+def mail_variables() -> dict[str, str]:
+    """Return variables that make `mail` fail at once where it would hang. For a forked child.
+
+    Postfix's postdrop is setgid. Without that privilege, it tries for ever to create its file.
+    """
+    is_shut_out = os.path.isdir(POSTFIX_MAILDROP) and not os.access(POSTFIX_MAILDROP, os.W_OK)
+    return {"MAIL_CONFIG": _NO_MAIL} if is_shut_out and _gains_no_privileges() else {}
+
+
+def _gains_no_privileges() -> bool:
+    return b"\nNoNewPrivs:\t1" in Path("/proc/self/status").read_bytes()
+
+
+def refused_mount(output: str, unit: str) -> str:
+    """Return a clause if `mount` has reported the unit's refusal, or "". Its script may go on.
+
+    A refusal is harmless if somebody else has mounted the volume.
+    """
+    for found in _REFUSED_MOUNT.finditer(output) if unit else ():
+        if not _is_mounted(found["path"]):
+            return (
+                f"; nothing can be mounted in the sandbox of {unit}, so mount the volume with a "
+                "unit (docs/guides/volumes.md)"
+            )
+    return ""
+
+
+def _is_mounted(path: str | None) -> bool:
+    """This asks /proc, since a look at the path could wait for a disk."""
+    with suppress(OSError), open("/proc/self/mounts", errors="replace") as mounts:
+        return any(line.split()[1].replace(r"\040", " ") == path for line in mounts)
+    return False
 
 
 def hint(
@@ -76,19 +126,22 @@ def hint(
     *,
     is_hook: bool = False,
     is_confined: bool = False,
-    writable: tuple[str, ...] = WRITABLE,
+    is_closed: Callable[[str], bool] = is_protected,
 ) -> str:
     """Return a clause for the error. Without a sign of the sandbox, only a hook gets one.
 
     `output` must be masked, since the clause quotes it. `unit` is empty outside systemd.
-    `directory` is the command's working directory. `writable` is what that unit leaves open.
+    `directory` is the command's working directory. `is_closed` knows that unit's read-only paths.
     """
     if not unit:
         return ""
-    if closed := _closed_directory(output, directory, is_confined, writable):
+    if clause := refused_mount(output, unit):
+        return clause
+    closed = _refused_directory(output, directory, is_confined)
+    if closed and is_closed(closed):
         advice = (
             f"; the likely cause is the sandbox of {unit}: on each node, add "
-            f"ReadWritePaths={_for_unit(closed)} with systemctl edit {unit}, and restart that unit"
+            f"{_opening(closed)} with systemctl edit {unit}, and restart that unit"
         )
         if directory and PurePath(closed).is_relative_to(directory):
             advice += (
@@ -107,31 +160,24 @@ def hint(
     return f"; it ran in the sandbox of {unit}" if is_hook else ""
 
 
-def _for_unit(path: str) -> str:
-    """Quote a path for a unit's file."""
-    escaped = re.sub(r'["\\]', r"\\\g<0>", path).replace("%", "%%")
-    return f'"{escaped}"' if re.search(r"""[\s'"\\]""", path) else escaped
+def _opening(path: str) -> str:
+    """Return the setting that opens a path. Without "-", the unit fails while that is missing."""
+    escaped = "-" + re.sub(r'["\\]', r"\\\g<0>", path).replace("%", "%%")
+    quoted = f'"{escaped}"' if re.search(r"""[\s'"\\]""", path) else escaped
+    return f"ReadWritePaths={quoted}"
 
 
-def _closed_directory(
-    output: str, directory: str | None, is_confined: bool, writable: tuple[str, ...]
-) -> str:
-    """Return the directory in which the sandbox has refused a write, or "" if it has not.
+def _refused_directory(output: str, directory: str | None, is_confined: bool) -> str:
+    """Return the directory that a write has found read-only, or "".
 
     That directory exists, or the error would be another. The refused file itself may not.
     """
     refusals = [line for line in output.splitlines() if _READ_ONLY.search(line)]
     if refusals:
-        closed = _directory_named_in(refusals[-1], directory)
-    elif directory and _SQLITE.search(output) and not is_confined:
-        closed = directory  # A confined command has not declared it, or it would not have started.
-    else:
-        return ""
-    return closed if _is_closed(closed, writable) else ""
-
-
-def _is_closed(path: str, writable: tuple[str, ...] = WRITABLE) -> bool:
-    return not any(map(PurePath(path).is_relative_to, writable))
+        return _directory_named_in(refusals[-1], directory)
+    if directory and _SQLITE.search(output) and not is_confined:
+        return directory  # A confined command has not declared it, or it would not have started.
+    return ""
 
 
 def _directory_named_in(line: str, directory: str | None) -> str:

@@ -32,13 +32,13 @@ def failing(number):
 
 @pytest.mark.parametrize(
     ("directory", "flags", "is_refused"),
-    [("/usr", os.ST_RDONLY, True), ("/usr", 0, False), ("/var", os.ST_RDONLY, False)],
+    [("/usr", os.ST_RDONLY, True), ("/usr", 0, False), ("/mnt", os.ST_RDONLY, False)],
 )
 def test_data_that_the_unit_keeps_read_only_is_refused(monkeypatch, directory, flags, is_refused):
     monkeypatch.setattr(os, "statvfs", lambda path: SimpleNamespace(f_flag=flags))
     places = declared(data=("/no/such/directory", directory))
     if is_refused:
-        with pytest.raises(OSError, match="add ReadWritePaths=/usr with systemctl edit"):
+        with pytest.raises(OSError, match="add ReadWritePaths=-/usr with systemctl edit"):
             sandbox.require_writable(places)
     else:
         sandbox.require_writable(places)
@@ -51,7 +51,7 @@ def test_only_accepted_local_data_is_made_before_the_confinement(tmp_path, monke
     sandbox.confine(declared(data=(str(tmp_path / "db"),), accept_local_data=local))
     assert (tmp_path / "cache/a").is_dir()
     assert not (tmp_path / "db").exists()
-    assert {*allowed} == {*sandbox.SCRATCH, *local, str(tmp_path / "db")}
+    assert {*allowed} == {*sandbox.SCRATCH, *sandbox.MAIL_SPOOLS, *local, str(tmp_path / "db")}
 
 
 def test_a_command_does_not_run_unconfined(monkeypatch):

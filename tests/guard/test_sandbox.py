@@ -29,8 +29,8 @@ UNIT = "nefia-guard.service"
     ],
 )
 def test_the_path_to_open_is_named(output, opened):
-    hint = sandbox.hint(output, UNIT, directory="/srv/app")
-    assert f"add ReadWritePaths={opened} with systemctl edit {UNIT}" in hint
+    hint = sandbox.hint(output, UNIT, directory="/srv/app", is_closed=lambda path: True)
+    assert f"add ReadWritePaths=-{opened} with systemctl edit {UNIT}" in hint
     assert not sandbox.hint(output, unit="", directory="/srv/app")
 
 
@@ -52,6 +52,7 @@ def test_another_setting_is_named(output, setting):
     [
         "sh: 1: /opt/home/app: not found",
         'open() "/var/log/nginx/error.log" failed (30: Read-only file system)',
+        "sh: 1: cannot create /mnt/nas/state: Read-only file system",
         "sqlite3.OperationalError: unable to open database file",
     ],
 )
@@ -60,12 +61,48 @@ def test_the_sandbox_is_not_blamed_for_other_failures(output):
 
 
 def test_any_failed_hook_is_told_where_it_ran():
-    output = "mount: /srv: permission denied."
+    output = "cannot attach the disk"
     assert sandbox.hint(output, UNIT, is_hook=True) == f"; it ran in the sandbox of {UNIT}"
     assert sandbox.hint(output, unit="", is_hook=True) == ""
 
 
-def test_what_counts_as_writable_is_what_the_unit_opens():
-    lines = (PACKAGING / UNIT).read_text().splitlines()
-    opened = [line.removeprefix("ReadWritePaths=") for line in lines if "ReadWritePaths=/" in line]
-    assert {*sandbox.WRITABLE} == {*" ".join(opened).split(), "/tmp", "/dev", "/proc", "/sys"}
+def test_the_unit_protects_only_the_system():
+    """`strict` would also close every share that is not below /var."""
+    assert "ProtectSystem=yes" in (PACKAGING / UNIT).read_text().splitlines()
+    output = "sh: 1: cannot create /usr/local/app/state: Read-only file system"
+    assert "ReadWritePaths=-/usr/local/app " in sandbox.hint(output, UNIT)
+
+
+@pytest.mark.parametrize(
+    ("output", "is_refused"),
+    [
+        ("mount: /srv/data: permission denied.\npromoted", True),
+        ("starting\nmount.nfs: Operation not permitted", True),
+        ("mount: /srv: must be superuser to use mount.", True),
+        ("mount error(1): Operation not permitted", True),
+        ("mount: /proc: permission denied.", False),  # It is mounted already.
+        ("umount: /srv/data: permission denied.", False),
+        ("mount: /srv/data: not needed today", False),
+    ],
+)
+def test_a_refused_mount_is_told_by_its_own_words(output, is_refused):
+    assert ("volumes.md" in sandbox.refused_mount(output, UNIT)) == is_refused
+    assert sandbox.refused_mount(output, unit="") == ""
+
+
+@pytest.mark.parametrize(
+    ("has_postfix", "can_write", "gains_no_privileges", "fails"),
+    [
+        (True, False, True, True),
+        (False, False, True, False),
+        (True, True, True, False),
+        (True, False, False, False),
+    ],
+)
+def test_mail_is_made_to_fail_only_where_it_would_hang(
+    tmp_path, monkeypatch, has_postfix, can_write, gains_no_privileges, fails
+):
+    monkeypatch.setattr(sandbox, "POSTFIX_MAILDROP", tmp_path if has_postfix else tmp_path / "no")
+    monkeypatch.setattr(sandbox.os, "access", lambda path, mode: can_write)
+    monkeypatch.setattr(sandbox, "_gains_no_privileges", lambda: gains_no_privileges)
+    assert ("MAIL_CONFIG" in sandbox.mail_variables()) == fails

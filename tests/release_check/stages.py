@@ -237,6 +237,7 @@ DEBIAN = (
         CONTAINERS + FREEZER,
         sample="switchover or all_of_nefia or guard_stuck or without_gate",
     ),
+    trial("confined-jobs", "test_confined_jobs.py", CONTAINERS),
     trial("stops", "test_stops.py", CONTAINERS, sample="restart_of_nefia or after_a_cut"),
     trial(
         "programs",

@@ -38,7 +38,7 @@ def notes_on_homes(service: ServiceBase) -> Iterator[str]:
     keys = ("migrate", "before_start", "run", "on_promote", "on_demote")
     commands = {key: getattr(service, key, ()) for key in keys}
     programs = [search_path(service, key).find(argv[0]) for key, argv in commands.items() if argv]
-    paths = [service.directory_for("run"), *programs]
+    paths = [service.directory_for("run"), *programs, *service.declared.places]
     path = next((each for each in paths if each and _home_of(each)), None)
     if path and _do_units_hide_homes():
         yield f"{service.name} needs {path}, but nefia's units hide {_home_of(path)}; {_OPENING}."

@@ -9,6 +9,7 @@ import time
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
+from pathlib import PurePath
 from typing import Any, Self
 
 import msgspec
@@ -111,7 +112,7 @@ class Commands:
             raise ActionFailed(f"{argv[0]} was killed after its timeout, {lasted}: {cause}")
         if code != 0:
             cause = describe_exit(code, output.encode())
-            hint = sandbox.hint(output, self._unit, writable=WRITABLE)
+            hint = sandbox.hint(output, self._unit, is_closed=_is_closed)
             raise ActionFailed(f"{argv[0]} failed: {cause}{hint}")
         return {"output": output}
 
@@ -301,3 +302,7 @@ def _new_client() -> AsyncClient:
             "the proxy of the daemon's environment (*_PROXY) or the machine's CAs "
             f"cannot be used: {_describe_safely(error)}"
         ) from error
+
+
+def _is_closed(path: str) -> bool:
+    return not any(map(PurePath(path).is_relative_to, WRITABLE))

@@ -67,7 +67,7 @@ class TestCommands:
     async def test_a_write_that_the_sandbox_refuses_names_the_cure(self, monkeypatch) -> None:
         monkeypatch.setattr(actions, "own_unit", lambda: "nefia.service")
         refused = "echo 'sh: cannot create /var/spool/app/x: Read-only file system'; exit 2"
-        cure = "add ReadWritePaths=/var/spool/app with systemctl edit nefia.service"
+        cure = "add ReadWritePaths=-/var/spool/app with systemctl edit nefia.service"
         with pytest.raises(ActionFailed, match=cure):
             await run(shell(refused))
 

@@ -1,6 +1,5 @@
 """Where the shipped units stop a program, doing what the error says makes it work."""
 
-import re
 import shlex
 
 import pytest
@@ -55,10 +54,7 @@ def test_a_program_that_writes_beside_its_code(site, name):
     install(site, {f"{directory}/tasks.py": tasks}, [f"chown www-data {quoted}"])
     assert "accept_local_data" in error_of_push(site, command(name, WRITERS[name], directory))
     services = command(name, WRITERS[name], directory, data=directory)
-    error = error_of_push(site, services)
-    setting = re.search(f"add (ReadWritePaths=.*?) with systemctl edit {GUARD}", error)[1]
 
-    edit_units(site, setting, GUARD)
     with Deployment(site, services, name) as deployment:
         find_own_file = f"find {quoted} -type f -user www-data -not -name '*.pyc' | grep ."
         at_leisure(lambda: deployment.leader().succeeds(find_own_file), "it has written its file")

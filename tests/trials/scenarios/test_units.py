@@ -10,8 +10,6 @@ from tests.manual.pages import blocks
 from tests.waiting import at_leisure
 
 CHECK = "nefia cluster status --check"
-PROMOTE = "#!/bin/sh\nmount /srv/data\ndate >> /var/log/promoted\n"
-HOOK = "  - {name: data, kind: hook, on_promote: [/usr/local/bin/promote], on_demote: [sync]}\n"
 
 
 def where(site: Site, *argv: str) -> list[NspawnMachine]:
@@ -58,7 +56,7 @@ def test_only_the_leader_runs_postgresql(site: Site, hub: ManualHub):
 
 
 def test_only_the_leader_mounts_a_volume(site: Site, hub: ManualHub):
-    """A hook cannot mount, and the recipe of docs/guides/volumes.md works."""
+    """It follows docs/guides/volumes.md. tests/trials/test_confined_jobs.py has a hook's mount."""
     unit, service = (block.text for block in blocks("docs/guides/volumes.md"))
     first, second = hub.form(PATIENT, count=2)
     lead_with(site, first)
@@ -66,17 +64,11 @@ def test_only_the_leader_mounts_a_volume(site: Site, hub: ManualHub):
         machine.write("etc/systemd/system/data-volume.service", unit)
         machine.type("mkdir /srv/data && echo data /srv/data tmpfs noauto >> /etc/fstab")
         machine.type("systemctl daemon-reload")
-        machine.write("usr/local/bin/promote", PROMOTE)
 
     def mounted() -> list[NspawnMachine]:
         return where(site, "mountpoint", "-q", "/srv/data")
 
-    append(first, HOOK)
-    first.type(PUSH)
-    at_leisure((first.root / "var/log/promoted").exists, "the hook has run")
-    assert not mounted()
-
-    edit(first, HOOK, service.removeprefix("services:\n"))
+    append(first, service.removeprefix("services:\n"))
     first.type(PUSH)
     second.type("systemctl start data-volume")
     assert mounted() == [first]

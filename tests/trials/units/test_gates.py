@@ -158,7 +158,7 @@ def test_a_disabled_unit_that_is_no_service_any_more_loses_its_gate(site: Site, 
         return any(machine.root.glob("etc/systemd/system/*.service.d/zz-nefia.conf"))
 
     with client.away(because="the virtual IP is no service for a while"):
-        run = "[nginx, -g, 'daemon off; error_log /opt/nginx.log;']"
+        run = "[nginx, -g, 'daemon off; error_log /usr/nginx.log;']"
         data = "accept_local_data: [/var/lib/nginx]"
         configure(f"services: [{{name: web, kind: command, run: {run}, {data}}}]")
         hint = "sandbox of nefia-guard.service"
