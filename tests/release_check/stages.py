@@ -251,7 +251,7 @@ DEBIAN = (
     trial(
         "data",
         "data",
-        (*CONTAINERS, debian("rsync"), *MICROMAMBA),
+        (*CONTAINERS, debian("rsync"), debian("sqlite3"), *MICROMAMBA),
         sample="guide or switchover_loses",
     ),
     *compose_trials(

@@ -1,14 +1,23 @@
+import subprocess
 from collections.abc import Iterator
-from functools import partial
 from pathlib import Path
 
 import pytest
 
-from tests.lab.machines.images import scratch
-from tests.lab.procedures import YAML, form_cluster, own_config
 from tests.lab.site import Site
-from tests.trials.data.shop import Server, prepare
+from tests.trials.data.shop import shop_site
 from tests.trials.programs.image import with_programs
+
+LITESTREAM_VERSION = "0.5.10"
+
+
+@pytest.fixture(scope="session")
+def litestream() -> Path:
+    prefix = Path.home() / f".cache/nefia/litestream-{LITESTREAM_VERSION}"
+    if not (prefix / "bin/litestream").exists():
+        create = ["micromamba", "create", "--yes", "--prefix", prefix, "--channel", "conda-forge"]
+        subprocess.run([*create, f"litestream={LITESTREAM_VERSION}"], check=True)
+    return prefix / "bin/litestream"
 
 
 @pytest.fixture(scope="session")
@@ -18,14 +27,5 @@ def programs_image(debian: str, image: Path) -> Path:
 
 @pytest.fixture
 def site(programs_image: Path, timeouts: dict[str, str]) -> Iterator[Site]:
-    """Three machines with the shop's code and the share, in a cluster without services."""
-    with scratch() as directory:
-        share = directory / "share"
-        share.mkdir()
-        with Site(directory, partial(Server, image=programs_image, share=share)) as site:
-            for machine in site.machines:
-                prepare(machine)
-            site.machines[0].write(YAML, own_config(site.machines[0], timeouts))
-            form_cluster(*site.machines)
-            site.healthy()
-            yield site
+    with shop_site(programs_image, timeouts) as site:
+        yield site

@@ -3,11 +3,15 @@
 import re
 import subprocess
 import threading
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from http.client import HTTPException
 from urllib.request import ProxyHandler, build_opener
 
+from tests.lab.machines.images import scratch
 from tests.lab.machines.nspawn import NspawnMachine
+from tests.lab.procedures import YAML, form_cluster, own_config
+from tests.lab.site import Site
 from tests.manual.pages import section
 from tests.opened import Opened
 from tests.trials.programs.image import VENV
@@ -82,6 +86,21 @@ def prepare(machine):
     machine.write("etc/fstab", "/export /var/nas none bind 0 0\n")
     machine.type(f"useradd --system shop && ln -s {VENV} /srv/shop/venv")
     machine.type(f"{PINNED[0].text}{SHARED[0].text}{MOUNT}")
+
+
+@contextmanager
+def shop_site(image, timeouts):
+    """Three machines with the shop's code and the share, in a cluster without services."""
+    with scratch() as directory:
+        share = directory / "share"
+        share.mkdir()
+        with Site(directory, partial(Server, image=image, share=share)) as site:
+            for machine in site.machines:
+                prepare(machine)
+            site.machines[0].write(YAML, own_config(site.machines[0], timeouts))
+            form_cluster(*site.machines)
+            site.healthy()
+            yield site
 
 
 def type_block(machine, block):

@@ -1,80 +1,199 @@
-"""SQLite fails over with Litestream, by the text of docs/guides/data.md."""
+"""SQLite fails over with Litestream, by the text of docs/guides/data.md.
 
-import shutil
-import subprocess
+The recipe of 0.10.0 lost rows in four ways. Each of those scenes runs with both recipes.
+"""
+
 import time
-from pathlib import Path
 
 import pytest
 
+from tests import ROOT
 from tests.lab import faults
 from tests.lab.hosts import needs
-from tests.lab.procedures import edit
-from tests.trials.data.shop import LITESTREAM, Customer, type_block
-from tests.trials.programs.steps import set_services
+from tests.trials.data.litestream import DATABASE, EXIT_STATUS, SERVICES, Shop
+from tests.trials.data.shop import MOVE_SECONDS, PAGE, shop_site
 from tests.waiting import at_leisure
 
 pytestmark = needs("micromamba")
 
-VERSION = "0.5.10"
-DIRECTORIES, SETTINGS, SCRIPT, SERVICES, FIRST_START = LITESTREAM
-DATABASE = "/var/lib/shop-sqlite/db/db.sqlite3"
+ROUNDS = 3
+"""A fault loses nothing by luck if Litestream has just copied the last row."""
 
 
-@pytest.fixture(scope="module")
-def litestream():
-    prefix = Path.home() / f".cache/nefia/litestream-{VERSION}"
-    if not (prefix / "bin/litestream").exists():
-        create = ["micromamba", "create", "--yes", "--prefix", prefix, "--channel", "conda-forge"]
-        subprocess.run([*create, f"litestream={VERSION}"], check=True)
-    return prefix / "bin/litestream"
+@pytest.fixture(scope="class")
+def empty_shop(programs_image, timeouts, litestream):
+    with shop_site(programs_image, timeouts) as site:
+        yield Shop(site, litestream)
 
 
-def test_a_switchover_loses_nothing_and_a_failure_only_seconds(site, litestream):
-    for machine in site.machines:
-        shutil.copy(litestream, machine.root / "usr/local/bin")
-        edit(machine, "/var/lib/shop/db.sqlite3", DATABASE, "srv/shop/shop/settings.py")
-        type_block(machine, DIRECTORIES)
-    first = site.leader()
-    first.write("etc/litestream.yml", SETTINGS.text)
-    first.write("usr/local/bin/with-litestream", SCRIPT.text)
-    set_services(first, SERVICES.text)
-    create = f"import sqlite3; sqlite3.connect('{DATABASE}').execute('create table t (a)')"
-    first.type(f"""runuser -u shop -- sh -c 'mkdir {Path(DATABASE).parent}'""")
-    first.type(f'runuser -u shop -- python3 -c "{create}"')
-    type_block(first, FIRST_START)
-    customer = site.add(Customer(site, 8000, "order"))
-    customer.await_service(by=first)
+@pytest.fixture(scope="class")
+def shop(empty_shop):
+    empty_shop.paste_recipe()
+    return empty_shop
 
-    # The first machine's own database is outdated when the service returns to it.
-    second, third = site.others(first)
-    for machine in (second, first, third):
-        site.healthy().type(f"nefia cluster transfer-leader --to {machine}")
-        customer.await_service(by=machine)
-    assert customer.losses == []
 
+@pytest.fixture(scope="class")
+def old_shop(empty_shop):
+    empty_shop.paste_old_recipe()
+    return empty_shop
+
+
+# Each of the four scenes returns what it has lost.
+
+
+def switch_over_a_program_that_exits_with_143(shop):
+    shop.begin_to_count()
+    for machine in shop.site.machines:
+        machine.type(f"echo 143 > {EXIT_STATUS}")
+    for _ in range(ROUNDS):
+        shop.switch_over()
+    for machine in shop.site.machines:
+        machine.type(f"echo 0 > {EXIT_STATUS}")
+    return shop.customer.losses
+
+
+def cut_the_leader_off_briefly(shop):
+    leader = shop.begin_to_count()
+    with shop.only_on(leader):
+        for _ in range(ROUNDS):
+            with faults.partition(leader):
+                at_leisure(lambda: not leader.runs_services(), "the lease is lost")
+            assert shop.serving() is leader
+    return shop.customer.losses
+
+
+def restart_litestream_under_an_open_connection(shop):
+    leader = shop.begin_to_count()
+    first = leader.status()["services"][0]["name"]
+    leader.type(f"nefia service restart {first}")
+    shop.serving()
+    shop.await_notes()
+    shop.switch_over()
+    return shop.lost_notes()
+
+
+def migrate_in_before_start(shop):
+    shop.begin_to_count()
+    shop.switch_over()
+    return {"django_session"} - set(shop.query("select name from sqlite_schema"))
+
+
+LOSSES = [
+    migrate_in_before_start,
+    switch_over_a_program_that_exits_with_143,
+    cut_the_leader_off_briefly,
+    restart_litestream_under_an_open_connection,
+]
+
+
+class TestOldRecipe:
+    @pytest.mark.parametrize("scene", LOSSES)
+    def test_it_loses_rows(self, old_shop, scene):
+        assert scene(old_shop)
+
+
+class TestUpgrade:
+    def test_the_recipe_is_pasted_over_the_old_one(self, old_shop):
+        old_shop.switch_over()
+        old_shop.begin_to_count()
+        old_shop.paste_recipe()
+        old_shop.switch_over()
+        assert old_shop.customer.losses == []
+        assert not old_shop.lost_notes()
+
+
+class TestRecipe:
+    @pytest.mark.parametrize("scene", LOSSES)
+    def test_it_loses_nothing(self, shop, scene):
+        assert not scene(shop)
+        assert shop.customer.losses == []
+        assert not shop.lost_notes()
+
+    def test_a_switchover_loses_nothing_and_a_failure_only_seconds(self, shop):
+        """Each node finds an outdated database when the services return to it."""
+        a = shop.begin_to_count()
+        b = shop.site.others(a)[0]
+        shop.switch_over(to=b)
+        shop.switch_over(to=a)
+        with shop.only_on(a):
+            with faults.kill(a):
+                at_leisure(lambda: shop.site.leader() is not a, "the daemon's end is noticed")
+            assert shop.serving() is a
+        assert shop.customer.losses == []
+        assert not shop.lost_notes()
+
+        shop.site.healthy(MOVE_SECONDS)
+        time.sleep(3)
+        early = shop.customer.highest
+        time.sleep(5)
+        late = shop.customer.highest
+        with faults.power_loss(a):
+            shop.customer.await_service(by=shop.site.serving(but=a))
+        print(f"The power loss has lost {sum(shop.customer.losses)} orders.")
+        assert sum(shop.customer.losses) < late - early
+
+        shop.begin_to_count()
+        shop.await_notes()
+        shop.switch_over(to=a)
+        assert shop.customer.losses == []
+        assert not shop.lost_notes()
+
+    def test_a_node_gives_up_its_unreplicated_rows_once_another_has_written(self, shop):
+        """The first node has not rebooted, and has more rows than the replica when it returns."""
+        a = shop.begin_to_count()
+        a.type("nefia service stop shop && nefia service stop notes")
+        a.type("nefia service stop litestream")
+        shop.query("create table only_on_a as select randomblob(1e6)")
+        b = shop.site.others(a)[0]
+        a.type(f"nefia cluster transfer-leader --to {b}")
+        for name in ("litestream", "shop", "notes"):
+            b.type(f"nefia service start {name}")
+        assert shop.serving() is b
+        shop.await_notes()
+
+        shop.switch_over(to=a)
+        assert shop.customer.losses == []
+        assert not shop.lost_notes()
+        old = DATABASE.replace("/db/", "/old/")
+        assert "only_on_a" in a.type(f"runuser -u shop -- sqlite3 {old} .tables")
+
+    def test_the_line_for_migrate_works(self, shop):
+        shop.begin_to_count()
+        shop.query("drop table django_session; delete from django_migrations")
+        page = (ROOT / PAGE).read_text().splitlines()
+        [migrate] = [it.strip(" `.") for it in page if it.startswith("  `migrate: ")]
+        [before_start] = [it.strip() for it in SERVICES.text.splitlines() if "manage.py" in it]
+        shop.push(before_start, migrate)
+        shop.switch_over()
+        assert "django_session" in shop.query("select name from sqlite_schema")
+        assert shop.customer.losses == []
+
+    def test_the_shop_does_not_serve_without_its_replica(self, shop):
+        leader = shop.begin_to_count()
+        with shop.only_on(leader):
+            leader.type("chmod 0 /var/nas/replica/ltx")
+            began = time.monotonic()
+            at_leisure(lambda: not leader.runs_services(), "the check ends the service")
+            print(f"The shop has gone on for {time.monotonic() - began:.1f} s without its replica.")
+            assert_is_down(shop)
+
+            leader.type("nefia service stop litestream")
+            at_leisure(lambda: failures_of_shop(leader), "the shop refuses to start")
+            assert_is_down(shop)
+
+            leader.type("chmod 700 /var/nas/replica/ltx && nefia service start litestream")
+            assert shop.serving() is leader
+        shop.switch_over()
+        assert shop.customer.losses == []
+        assert not shop.lost_notes()
+
+
+def failures_of_shop(leader):
+    return next(it["failures"] for it in leader.status()["services"] if it["name"] == "shop")
+
+
+def assert_is_down(shop):
+    time.sleep(2)
+    answers = shop.customer.answers
     time.sleep(3)
-    early = customer.highest
-    time.sleep(5)
-    late = customer.highest
-    with faults.power_loss(third):
-        at_leisure(lambda: customer.served_by is not third, "another machine serves")
-        leader = customer.await_service()
-    print(f"The power loss has lost {sum(customer.losses)} orders.")
-    assert sum(customer.losses) < late - early
-
-    # The replica becomes unusable. The check must end the service, and no start may go without it.
-    site.healthy()
-    customer.losses.clear()
-    customer.await_service(by=leader)
-    leader.type("chmod 0 /var/nas/replica")
-    began = time.monotonic()
-    at_leisure(lambda: not leader.runs_services(), "the check ends the service")
-    print(f"The service has gone on for {time.monotonic() - began:.1f} s without its replica.")
-    time.sleep(3)
-    answers = customer.answers
-    time.sleep(5)
-    assert customer.answers == answers
-    leader.type("chmod 700 /var/nas/replica")
-    customer.await_service()
-    print(f"That has lost {sum(customer.losses)} orders.")
+    assert shop.customer.answers == answers
