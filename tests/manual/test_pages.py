@@ -51,6 +51,8 @@ FOREIGN_NAMES = {
 }
 REMOVED_NAMES = {
     "docs/operate/upgrading.md": {
+        "access_group_copied",
+        "access_group_pinned",
         "data_not_declared",
         "recheck_undecided",
         "project_not_fenced",
