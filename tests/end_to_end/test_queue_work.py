@@ -185,6 +185,30 @@ def test_as_a_service_it_leaves_all_of_stop_timeout_to_its_commands(tmp_path):
     assert errors == {"stopped, since the worker was stopped"}
 
 
+HANGING_WORKER = """
+import socket, nefia, nefia.admin.overrun
+nefia.admin.overrun.GRACE_SECONDS = 3
+
+def do(task, lease):
+    ours, theirs = socket.socketpair()
+    return ours.recv(1) if task.id == "1" else "served"
+
+nefia.Worker(nefia.Client(), "q", do, time_limit=1).run()
+"""
+
+
+def test_a_declared_worker_that_hangs_is_started_again_and_serves_its_queue(tmp_path):
+    run = trusted.command_line(sys.executable, "-c", HANGING_WORKER)
+    with new_cluster(tmp_path, 1, raft=PATIENT) as cluster:
+        [node] = cluster.daemons
+        service = {"name": "work", "kind": "command", "run": run, "finishes_jobs": True}
+        node.configure(services=[service])
+        cluster.form().wait_leader()
+        node.call("queue_push", queue="q", payload=None, max_attempts=1)
+        push(node)
+        until(lambda: states(node) == [("dead", 1), ("done", 1)], "the next task is done")
+
+
 def raise_limit(daemon):
     """Wait until claims are held back, and do what their refusal says."""
 
