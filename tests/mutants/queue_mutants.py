@@ -9,6 +9,7 @@ GATE = "nefia/admin/worker_gate.py"
 WORKERS = "tests/admin/test_worker_gate.py"
 TASKS = "nefia/state/queue/tasks.py"
 FINISHED = "nefia/state/queue/finished.py"
+EVICTION = "tests/state/test_eviction.py"
 PROMISES = "tests/state/test_promises.py"
 HELD = "nefia/admin/held_tasks.py"
 COURIER = "nefia/admin/courier.py"
@@ -63,6 +64,34 @@ ROOM_MUTANTS = (
     ),
     _room(
         "a key goes with its task", TASKS, "self.spent.spend(task, expires_ms)", "pass", PROMISES
+    ),
+    _room(
+        "a failure returns when its later success is evicted",
+        TASKS,
+        "self.failed.note_going(task)",
+        "pass",
+        f"{EVICTION}::test_a_failure_is_still_redone_when_the_success_is_evicted",
+    ),
+    _room(
+        "an outcome goes with its task",
+        TASKS,
+        "self.successes.note_evicted(tasks, now)",
+        "pass",
+        f"{EVICTION}::test_a_success_without_a_result_is_known_for_ten_minutes_after_its_eviction",
+    ),
+    _room(
+        "the output of failures holds back all claims",
+        "nefia/state/queue/share.py",
+        "return queue.failed.cuttable_from_ms",
+        "pass",
+        f"{EVICTION}::test_the_output_of_a_failing_backlog_holds_back_no_claim_for_long",
+    ),
+    _room(
+        "a snapshot cuts the result in a remembered answer too",
+        "nefia/state/deduplication.py",
+        " and task.result == current.result",
+        "",
+        f"{EVICTION}::test_the_oldest_long_results_are_cut_after_a_minute_and_keep_their_end",
     ),
     _room(
         "a written retention is ignored",
