@@ -27,6 +27,7 @@ from nefia.base.accounts import Account, become
 from nefia.base.linux import pidfd_open
 from nefia.base.procfs import Process
 from nefia.base.program_output import MAX_OUTPUT_BYTES
+from nefia.base.resident_keepers import ResidentKeepers
 
 PIPE_BYTES = 64 * 1024
 SETTLE_SECONDS = 0.1
@@ -61,12 +62,17 @@ class CommandRunner:
         dialogue: Dialogue | None = None,
         directory: str | None = None,
         awaits_group: bool = False,
+        keepers: ResidentKeepers | None = None,
     ) -> None:
         """Without an `account`, the command runs as this process does. `text` is its input.
 
         With `awaits_group`, a command that is not to be repeated counts as running until its
         process group and its session are empty.
+
+        With `keepers` the command starts sooner, but cannot have an `account` or a `directory`.
         """
+        assert keepers is None or (account is None and directory is None)
+        self._keepers = keepers
         self.output = b""
         """The end of what the command has printed so far."""
         self.printed_bytes = 0
@@ -92,7 +98,7 @@ class CommandRunner:
         self._dialogue = dialogue or Dialogue()
         self._lock = threading.Lock()
         self._keeper: int | None = None
-        """The keeper's PID. It is cleared before the keeper is reaped, so it is never another's."""
+        """The keeper's PID. It is cleared before the keeper is reaped, or gets another command."""
         self._pid = 0
         """The command's PID, which is also the ID of its process group."""
         self._is_terminated = False
@@ -115,12 +121,17 @@ class CommandRunner:
             stdout, its_output = self._pipe(stack)
             reports, its_reports = _pipe(stack)
             with its_input, its_output, its_reports:
-                process = stack.enter_context(self._start(its_input, its_output, its_reports))
-            stack.callback(self._dismiss_keeper, process)
+                if self._keepers is None:
+                    keeper_pid = self._start(stack, its_input, its_output, its_reports)
+                else:
+                    its_ends = its_input, its_output, its_reports
+                    keeper_pid = self._start_resident(stack, self._keepers, its_ends, reports)
+            stack.callback(self._forget_keeper)
             try:
-                self._pid = _read_report(reports)
-                self._keeper = process.pid
-                ended = stack.enter_context(closing(_Ending(process.pid)))
+                self._pid = _read_pid(reports)
+                self._keeper = keeper_pid
+                end = os.dup(reports.fileno()) if self._keepers else pidfd_open(keeper_pid)
+                ended = stack.enter_context(closing(_Ending(end)))
                 on_start(self._pid)
                 if self._is_killed:
                     self.kill()
@@ -132,7 +143,7 @@ class CommandRunner:
                     self._await_group(stdout)
                 with self._lock:
                     self.has_exited = True
-                self.was_signalled = bool(procfs.pending_signals(process.pid) - _NO_STOP_SIGNALS)
+                self.was_signalled = bool(procfs.pending_signals(keeper_pid) - _NO_STOP_SIGNALS)
                 self._read_rest(stdout, time.monotonic() + output_seconds)
                 if self._is_terminated or self._is_killed:
                     self._await_all(ended, stdout)
@@ -184,8 +195,8 @@ class CommandRunner:
             os.fchown(ends[0].fileno(), self._account.uid, -1)
         return ends
 
-    def _start(self, stdin: FileIO, output: FileIO, reports: FileIO) -> subprocess.Popen[bytes]:
-        """Start the keeper and the command. The result is the keeper."""
+    def _start(self, stack: ExitStack, stdin: FileIO, output: FileIO, reports: FileIO) -> int:
+        """Start the command, and return the PID of its keeper, which ends with `stack`."""
         parent = os.getpid()
 
         def prepare() -> None:
@@ -195,7 +206,7 @@ class CommandRunner:
         # Only root can switch. For any other user, Popen fails unless the account is its own.
         required = self._account if os.geteuid() != 0 else None
         try:
-            return subprocess.Popen(
+            process = subprocess.Popen(
                 self._argv,
                 stdin=stdin if self._text else subprocess.DEVNULL,
                 stdout=output,
@@ -209,6 +220,30 @@ class CommandRunner:
             )
         except subprocess.SubprocessError:
             raise PermissionError("no process can be made with its user and priority") from None
+        stack.enter_context(process)
+        stack.callback(process.kill)
+        return process.pid
+
+    def _start_resident(
+        self, stack: ExitStack, keepers: ResidentKeepers, its: Sequence[FileIO], reports: FileIO
+    ) -> int:
+        """Like `_start`. `its` has the keeper's ends of the input, the output and `reports`."""
+        resident = keepers.take()
+
+        def dismiss(error: type[BaseException] | None, *_: object) -> None:
+            # The reports have been read, so the pipe is readable only at its end.
+            if error is None and _is_readable(reports):
+                keepers.give_back(resident)
+            else:
+                resident.kill()
+
+        stack.push(dismiss)
+        stdin, output, its_reports = its
+        if not self._text:
+            stdin = stack.enter_context(FileIO(os.devnull))
+        descriptors = [stdin.fileno(), output.fileno(), its_reports.fileno()]
+        resident.start(self._argv, self._environment, descriptors)
+        return resident.pid
 
     # While the command runs.
 
@@ -291,17 +326,19 @@ class CommandRunner:
             self._read_rest(output, 0)  # A full pipe would block a process that is cleaning up.
         self._read_rest(output, 0)
 
-    def _dismiss_keeper(self, process: subprocess.Popen[bytes]) -> None:
+    def _forget_keeper(self) -> None:
         with self._lock:
             self._keeper = None
-        process.kill()
 
 
 class _Ending:
-    """Tells when a keeper has exited, and with it all its descendants."""
+    """Tells when all descendants of a keeper have ended, by which time `fd` is readable.
 
-    def __init__(self, pid: int) -> None:
-        self._fd = pidfd_open(pid)
+    An ordinary keeper then exits, and a resident one closes its pipe for reports.
+    """
+
+    def __init__(self, fd: int) -> None:
+        self._fd = fd
         self._poll = select.poll()
         self._poll.register(self._fd, select.POLLIN)
 
@@ -326,6 +363,20 @@ def _has_members(group: int) -> bool:
     except PermissionError:
         pass  # Its processes belong to another user.
     return True
+
+
+def _is_readable(pipe: FileIO) -> bool:
+    poll = select.poll()
+    poll.register(pipe, select.POLLIN)
+    return bool(poll.poll(0))
+
+
+def _read_pid(reports: FileIO) -> int:
+    """Return a keeper's first report. Raises OSError if it could not start the command."""
+    pid = _read_report(reports)
+    if pid < 0:
+        raise OSError(-pid, os.strerror(-pid))
+    return pid
 
 
 def _read_report(reports: FileIO) -> int:

@@ -38,31 +38,43 @@ def fork_command(reports: int, parent: int) -> None:
 
     The new child leads a session of its own, and is to execute the command.
     """
-    # Signals for a whole unit or service must not end the keeper before the command.
-    blocked = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
-    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # If it were ignored, exit codes would be lost.
-    become_subreaper()
-    signal_at_parents_death(signal.SIGCHLD)
-    gc.disable()  # A finalizer could close a descriptor whose number has been reused.
+    blocked = become_keeper()
     # The names of Trio's threads have spaces. Python then misreads the number of threads in
     # /proc/self/stat, and warns of the fork. That takes a lock, and with `-W error` it raises.
     set_thread_name(b"nefia")
     if command := os.fork():
         try:
-            _keep(command, reports, parent)
+            report(reports, command)
+            settle(own={reports})
+            await_descendants(command, reports, parent)
         finally:
             os._exit(0)
     os.setsid()
     signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
 
 
-def _keep(command: int, reports: int, parent: int) -> None:
-    _report(reports, command)
-    for fd in {*map(int, os.listdir("/proc/self/fd"))} - {reports}:
+def become_keeper() -> set[int]:
+    """Begin to adopt orphans, and return the signals that were blocked before. Raises OSError."""
+    # Signals for a whole unit or service must not end the keeper before the command.
+    blocked = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # If it were ignored, exit codes would be lost.
+    become_subreaper()
+    signal_at_parents_death(signal.SIGCHLD)
+    gc.disable()  # A finalizer could close a descriptor whose number has been reused.
+    return blocked
+
+
+def settle(own: set[int]) -> None:
+    """Close all descriptors but `own`, and take the keeper's name."""
+    for fd in {*map(int, os.listdir("/proc/self/fd"))} - own:
         with suppress(OSError):  # One of them was the directory's.
             os.close(fd)
     with suppress(OSError):
         set_process_title(TITLE)
+
+
+def await_descendants(command: int, reports: int, parent: int) -> None:
+    """Report the command's exit code, and return once no descendant is left."""
     while _reap(command, reports):
         if os.getppid() == parent:
             signal.sigwait({signal.SIGCHLD})
@@ -79,12 +91,12 @@ def _reap(command: int, reports: int) -> bool:
             if pid == 0:
                 return True
             if pid == command:
-                _report(reports, os.waitstatus_to_exitcode(status))
+                report(reports, os.waitstatus_to_exitcode(status))
     except ChildProcessError:
         return False
 
 
-def _report(reports: int, number: int) -> None:
+def report(reports: int, number: int) -> None:
     with suppress(BrokenPipeError):  # The parent has died.
         os.write(reports, REPORT.pack(number))
 

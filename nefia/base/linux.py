@@ -2,7 +2,7 @@
 
 import ctypes
 import os
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -12,6 +12,11 @@ _SYS_PIDFD_OPEN = 434
 _PR_SET_PDEATHSIG = 1
 _PR_SET_NAME = 15
 _PR_SET_CHILD_SUBREAPER, _PR_GET_CHILD_SUBREAPER = 36, 37
+# spawn.h and signal.h, of both glibc and musl
+_POSIX_SPAWN_SETSIGMASK = 0x08
+_POSIX_SPAWN_SETSID = 0x80
+_OPAQUE_WORDS = 128
+"""More than a `sigset_t` takes, or any structure of posix_spawn."""
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -24,6 +29,45 @@ def pidfd_open(pid: int) -> int:
 def memfd_create(name: str) -> int:
     """Return the descriptor of a new in-memory file, which survives `exec`. Raises OSError."""
     return checked(_libc.memfd_create(name.encode(), 0))
+
+
+def spawn_session(
+    argv: Sequence[str],
+    environment: Mapping[str, str],
+    standard: Sequence[int],
+    blocked: Iterable[int],
+) -> int:
+    """Start a program from PATH in a new session, and return its PID. Raises OSError.
+
+    `standard` becomes its stdin, stdout and stderr, and must not be among this process's own.
+    `blocked` are the signals that it begins with blocked.
+    """
+    words = _c_strings(argv)
+    variables = _c_strings([f"{name}={value}" for name, value in environment.items()])
+    mask, attributes, actions = [(ctypes.c_long * _OPAQUE_WORDS)() for _ in range(3)]
+    for number in blocked:
+        _libc.sigaddset(mask, number)
+    _libc.posix_spawnattr_init(attributes)
+    _libc.posix_spawnattr_setsigmask(attributes, mask)
+    _libc.posix_spawnattr_setflags(attributes, _POSIX_SPAWN_SETSID | _POSIX_SPAWN_SETSIGMASK)
+    _libc.posix_spawn_file_actions_init(actions)
+    error = 0
+    for new, old in enumerate(standard):
+        error = error or _libc.posix_spawn_file_actions_adddup2(actions, old, new)
+    pid = ctypes.c_int()
+    if not error:
+        error = _libc.posix_spawnp(
+            ctypes.byref(pid), words[0], actions, attributes, words, variables
+        )
+    _libc.posix_spawn_file_actions_destroy(actions)
+    _libc.posix_spawnattr_destroy(attributes)
+    if error:
+        raise OSError(error, os.strerror(error))
+    return pid.value
+
+
+def _c_strings(texts: Sequence[str]) -> ctypes.Array[ctypes.c_char_p]:
+    return (ctypes.c_char_p * (len(texts) + 1))(*map(os.fsencode, texts), None)
 
 
 def become_subreaper() -> None:

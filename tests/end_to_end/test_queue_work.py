@@ -198,7 +198,7 @@ nefia.Worker(nefia.Client(), "q", do, time_limit=1).run()
 
 
 def test_a_declared_worker_that_hangs_is_started_again_and_serves_its_queue(tmp_path):
-    run = trusted.command_line(sys.executable, "-c", HANGING_WORKER)
+    run = trusted.command_line(sys.executable, "-c", f"exec({HANGING_WORKER!r})")
     with new_cluster(tmp_path, 1, raft=PATIENT) as cluster:
         [node] = cluster.daemons
         service = {"name": "work", "kind": "command", "run": run, "finishes_jobs": True}

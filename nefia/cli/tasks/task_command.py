@@ -30,6 +30,7 @@ from nefia.base.command_runner import CommandRunner
 from nefia.base.errors import InvalidArgument
 from nefia.base.mask import PATH_VARIABLES, SECRET_NAME, Mask, passwords_in
 from nefia.base.procfs import Process
+from nefia.base.resident_keepers import ResidentKeepers
 from nefia.base.system import signal_name
 from nefia.base.text import format_duration, printable
 from nefia.cli.output import is_data, json_line, write_data
@@ -141,6 +142,7 @@ class TaskCommand:
     commands of a host may overlap."""
     connections: Connections | None = None
     """Without them, each attempt over ssh runs `argv` as it is."""
+    keepers: ResidentKeepers = field(default_factory=ResidentKeepers)
     time_limit: float | None
     lease_seconds: float
     retry_on: frozenset[int] | None
@@ -242,6 +244,7 @@ class TaskCommand:
             max_output_bytes=MAX_OUTPUT_BYTES,
             dialogue=remote,
             awaits_group=remote is None,  # ssh's own processes, such as a proxy, do no work.
+            keepers=self.keepers,
         )
         ended: Future[int] = Future()
         threading.Thread(target=self._run_to_its_end, args=(runner, ended), daemon=True).start()

@@ -187,5 +187,5 @@ def work(setup: Setup, /, command: tuple[str, ...], **options: Any) -> None:
         )
         for _ in range(options["concurrency"])
     ]
-    with connections or nullcontext():
+    with task_command.keepers, connections or nullcontext():
         Pool(workers, task_command, options["stop_timeout"]).run(client.socket)
