@@ -7,10 +7,12 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from functools import partial
 
 import pytest
 
 from nefia.base.command_runner import CommandRunner
+from nefia.base.resident_keepers import ResidentKeepers
 from tests.ordinary_scripts import DETACHED, IN_GROUP, SCRIPTS
 from tests.waiting import until
 
@@ -62,9 +64,20 @@ def work(tmp_path):
     made.end()
 
 
+@pytest.fixture(params=["ordinary", "resident"])
+def runner_of(request):
+    """Makes runners with each kind of keeper. A resident one has run a command before."""
+    with ResidentKeepers() as residents:
+        keepers = residents if request.param == "resident" else None
+        make = partial(CommandRunner, environment=os.environ, keepers=keepers)
+        if keepers:
+            make(["true"]).run(output_seconds=1)
+        yield make
+
+
 @contextmanager
-def running(argv):
-    runner = CommandRunner(argv, os.environ)
+def running(runner_of, argv):
+    runner = runner_of(argv)
     with ThreadPoolExecutor(1) as thread:
         try:
             yield runner, thread.submit(runner.run)
@@ -73,8 +86,8 @@ def running(argv):
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
-def test_a_stopped_command_loses_all_its_processes(work, name):
-    with running(work.argv(name, then="sleep 1000")) as (runner, ended):
+def test_a_stopped_command_loses_all_its_processes(runner_of, work, name):
+    with running(runner_of, work.argv(name, then="sleep 1000")) as (runner, ended):
         work.pid()
         runner.terminate()
         runner.kill()
@@ -83,42 +96,44 @@ def test_a_stopped_command_loses_all_its_processes(work, name):
 
 
 @pytest.mark.parametrize("name", IN_GROUP | DETACHED)
-def test_a_failure_that_is_repeated_loses_all_its_processes(work, name):
-    runner = CommandRunner(work.argv(name, then="exit 3"), os.environ)
+def test_a_failure_that_is_repeated_loses_all_its_processes(runner_of, work, name):
+    runner = runner_of(work.argv(name, then="exit 3"))
     assert runner.run(is_repeated=bool) == 3
     assert not work.runs
     assert work.pid() in [each.pid for each in runner.killed]
 
 
 @pytest.mark.parametrize("name", IN_GROUP | DETACHED)
-def test_a_success_loses_only_its_process_group(work, name):
-    runner = CommandRunner(work.argv(name, then="exit 0"), os.environ)
+def test_a_success_loses_only_its_process_group(runner_of, work, name):
+    runner = runner_of(work.argv(name, then="exit 0"))
     assert runner.run(is_repeated=bool) == 0
     named = runner.killed if name in IN_GROUP else runner.remaining
     assert work.pid() in [each.pid for each in named]
     until(lambda: work.runs == (name in DETACHED), "only a detached process remains")
 
 
-def test_another_command_keeps_its_processes(work):
-    with running(work.argv("daemon, env -i", then="sleep 1000")):
+def test_another_command_keeps_its_processes(runner_of, work):
+    with running(runner_of, work.argv("daemon, env -i", then="sleep 1000")):
         work.pid()
-        assert CommandRunner(["sh", "-c", "sleep 1000 & exit 1"], os.environ).run(is_repeated=bool)
+        assert runner_of(["sh", "-c", "sleep 1000 & exit 1"]).run(is_repeated=bool)
         assert work.runs
 
 
-def test_a_step_may_clean_up_after_its_script_has_ended(tmp_path):
+def test_a_step_may_clean_up_after_its_script_has_ended(runner_of, tmp_path):
     step = f"trap 'sleep 0.2; echo cleaned; exit' TERM; touch {tmp_path}/ready; sleep 1000 & wait"
-    with running(["sh", "-c", 'setsid sh -c "$0" & wait', step]) as (runner, ended):
+    with running(runner_of, ["sh", "-c", 'setsid sh -c "$0" & wait', step]) as (runner, ended):
         until(lambda: len(runner.processes()) == 3 and (tmp_path / "ready").exists(), "it runs")
         until(lambda: runner.processes()[-1].name == "sleep", "it sleeps")
         runner.terminate()
         assert (ended.result(), runner.output) == (-signal.SIGTERM, b"cleaned\n")
 
 
-def test_all_processes_die_with_the_runner(work):
+@pytest.mark.parametrize("keepers", ["None", "ResidentKeepers()"])
+def test_all_processes_die_with_the_runner(work, keepers):
     program = (
         "import os, sys; from nefia.base.command_runner import CommandRunner; "
-        "CommandRunner(sys.argv[1:], os.environ).run()"
+        "from nefia.base.resident_keepers import ResidentKeepers; "
+        f"CommandRunner(sys.argv[1:], os.environ, keepers={keepers}).run()"
     )
     argv = work.argv("daemon, env -i", then="sleep 1000")
     with subprocess.Popen([sys.executable, "-c", program, *argv]) as process:
@@ -127,12 +142,12 @@ def test_all_processes_die_with_the_runner(work):
     until(lambda: not work.runs, "the work is gone")
 
 
-def test_a_killed_keeper_is_no_success():
+def test_a_killed_keeper_is_no_success(runner_of):
     with pytest.raises(ChildProcessError, match="nefia keeper"):
-        CommandRunner(["sh", "-c", "kill -9 $PPID"], os.environ).run()
+        runner_of(["sh", "-c", "kill -9 $PPID"]).run()
 
 
-def test_the_command_inherits_no_blocked_signal():
-    runner = CommandRunner(["grep", "SigBlk", "/proc/self/status"], os.environ)
+def test_the_command_inherits_no_blocked_signal(runner_of):
+    runner = runner_of(["grep", "SigBlk", "/proc/self/status"])
     runner.run()
     assert int(runner.output.split()[1], 16) == 0
