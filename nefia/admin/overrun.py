@@ -67,15 +67,22 @@ class Overrun:
         while (left_seconds := self._deadline - boot_time()) > 0:
             if self._is_closed.wait(min(left_seconds, self._seconds, threading.TIMEOUT_MAX)):
                 return
-        frame = sys._current_frames().get(threading.main_thread().ident or 0)
+        _log.error("task %s hangs here:\n%s", self._task_id, _main_threads_stack())
+        # Status shows a failed service's last line.
         _log.error(
-            "task %s still runs %s after its time limit, so this process ends, and nefia starts "
-            "the worker again. The task hangs here:\n%s",
+            "task %s still runs %s after its time limit, so the worker's process ends",
             self._task_id,
             format_duration(GRACE_SECONDS),
-            "".join(traceback.format_stack(frame)).rstrip(),
         )
         os._exit(EXIT_FAILED)
+
+
+def _main_threads_stack() -> str:
+    """Return where the main thread is, without the worker's own frames."""
+    frames = traceback.extract_stack(sys._current_frames().get(threading.main_thread().ident or 0))
+    own_directory = os.path.dirname(__file__)
+    programs = [each for each in frames if os.path.dirname(each.filename) != own_directory]
+    return "".join(traceback.format_list(programs)).rstrip()
 
 
 def overrun_of(time_limit: float | None) -> AbstractContextManager[Overrun | None]:

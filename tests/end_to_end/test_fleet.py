@@ -115,7 +115,7 @@ def test_a_host_goes_on_beside_a_command_that_is_cancelled_or_has_lost_its_mark(
     until(lambda: behind in fleet.task(last[0])["error"], "the last command waits")
     token = fleet.task(last[0])["token"]
     until(lambda: fleet.task(last[0])["token"] > token + 1, "it waits on without that task")
-    subprocess.run(["sh", "-c", fleet.task(last[0])["error"].split("`")[1]], check=True)
+    fleet.host.run("sh", "-c", fleet.task(last[0])["error"].split("`")[1])
     assert fleet.result_of_one_run(*last)["exit_code"] == 0
 
 
