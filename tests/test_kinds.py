@@ -38,8 +38,10 @@ OWN_MODULES = {
         "nefia.config.confinement",
         "nefia.config.queue_worker",
         "nefia.migrations.carried_over",
+        "nefia.config.validation.schedules",
         "nefia.config.validation.unfenced",
         "nefia.config.validation.services",
+        "nefia.services.guarded.scheduled_command",
     ),
     "hook": ("nefia.config.validation.unfenced", "nefia.services.guarded.promotions"),
     "compose": (

@@ -27,6 +27,8 @@ from nefia.base.errors import InvalidArgument
 DEFAULT_QUEUE = "default"
 RETRY_OF = "/retry-of-"
 """Follows the key of a period in the key of a copy that `queue retry --failed` has pushed."""
+RUN_PAYLOAD = b'""'
+"""The payload of a run of a service's `schedule`. As under cron, the job's stdin is empty."""
 OWN_QUEUE_PREFIX = "_"
 """Marks nefia's internal queues. A request sees such a queue only if it names it."""
 DROPPED = "the result was dropped, since the state was full"
@@ -635,3 +637,14 @@ class QueueStats(Read[QueuePage]):
     """The maximum number of queues in a page, ordered by name. By default a page has as many as fit
     into an answer (about 4,000)."""
     cursor: Cursor = ""
+
+
+def key_of_run(service: str, time_s: int) -> str:
+    """Return the key of a scheduled service's run. It has the form of a period's key."""
+    return f"{service}@{time_s:010}"
+
+
+def time_of_run(key: str) -> int | None:
+    """The inverse of `key_of_run`."""
+    digits = key.partition("@")[2]
+    return int(digits) if len(digits) == 10 and digits.isascii() and digits.isdigit() else None

@@ -127,6 +127,32 @@ MIGRATE_RUNS = "migrate still runs"
 """Two values of `ServiceStatus.waits_for`."""
 
 
+class LastRun(Struct):
+    """The run of a scheduled service that is going on, or else its newest."""
+
+    due_at: str | None
+    """The time for which it is, in the schedule's zone. Null if its task's key names none."""
+    task: str | None
+    """The id of its task. Null once that is no longer kept."""
+    outcome: str
+    """`waiting`, `running`, `retrying`, `ok`, `failed` or `cancelled`; `unknown` without a task."""
+
+
+class ScheduleStatus(Struct, kw_only=True):
+    """The schedule of a service."""
+
+    cron: str
+    """The five fields of its `schedule` in nefia.yaml."""
+    zone: str
+    """Its `zone` in nefia.yaml."""
+    max_attempts: int
+    """Its `max_attempts` in nefia.yaml."""
+    last: LastRun | None
+    """Null before the first run."""
+    next_at: str | None
+    """The time of the next run, in that zone. Null while no majority agrees on the time."""
+
+
 class ServiceStatus(Struct, kw_only=True, omit_defaults=True):
     """The status of one service on one node."""
 
@@ -156,6 +182,8 @@ class ServiceStatus(Struct, kw_only=True, omit_defaults=True):
     waits_for: str = ""
     """Why a service that is starting is not ready yet, such as an unhealthy container or a failing
     check, or which container of a running project has yet to recover. That is no error so far."""
+    schedule: ScheduleStatus | None = None
+    """The last and the next run of a service with a `schedule`. Only `service_list` has it."""
 
 
 def stop_seconds(services: Iterable[ServiceStatus]) -> float:

@@ -1,17 +1,23 @@
 """`nefia service`: list and control the services that the leader runs."""
 
+import time
+
 import click
 
 from nefia.api.cluster import ServiceList, ServiceReload, ServiceRestart, ServiceStart, ServiceStop
-from nefia.api.services import ServiceStatus, stop_seconds
+from nefia.api.services import ScheduleStatus, ServiceStatus, stop_seconds
 from nefia.base.container import guard_log_command
-from nefia.base.errors import Conflict, ServiceFailed
+from nefia.base.errors import Conflict, NotFound, ServiceFailed
 from nefia.base.text import format_duration, parse_duration
 from nefia.cli.completion import service_names
 from nefia.cli.framework import SLOW_SECONDS, Group, Setup, pass_setup
 from nefia.cli.options import argument_or_option, changing, reading_state
 from nefia.cli.output import Cells, form, line, note, show, show_data, show_table
 from nefia.cli.service_logs import logs
+lazy from nefia.api.queue import RUN_PAYLOAD, QueuePush, key_of_run
+lazy from nefia.api.values import Json
+lazy from nefia.cli.retries import through_failover
+lazy from nefia.cli.tasks.outcomes import show_outcome
 lazy from nefia.config.schema.service_base import LONGEST
 
 POLL_SECONDS = 0.5
@@ -34,8 +40,8 @@ service.add_command(logs)
 def list_(setup: Setup) -> None:
     """List the leader's services in start order.
 
-    Their warnings follow the table. -o wide adds the mechanisms that fence each service, and how
-    long its stop can hold up a switchover.
+    The last and the next run of each scheduled job follow the table, and then the warnings. -o wide
+    adds the mechanisms that fence each service, and how long its stop can hold up a switchover.
     """
     if show_data(answer := setup.answer(ServiceList())):
         return
@@ -56,6 +62,9 @@ def list_(setup: Setup) -> None:
 
     headers = f"NAME KIND STATE NODE SINCE TERM FAILURES {'FENCING STOP' if is_wide else ''} ERROR"
     show_table(headers.split(), map(row, answer.result.services))
+    if jobs := [_job(it.name, it.schedule) for it in answer.result.services if it.schedule]:
+        line("")
+        show_table(["JOB", "SCHEDULE", "ZONE", "LAST", "OUTCOME", "TASK", "NEXT"], jobs)
     if is_wide and (seconds := stop_seconds(answer.result.services)):
         note(f"The services' stops can hold up a switchover for {format_duration(seconds)}.")
     for each in answer.result.services:
@@ -63,6 +72,17 @@ def list_(setup: Setup) -> None:
             note(f"Warning about {each.name}: {each.detail.warning}.")
         if each.failures and each.state != "running":
             note(f"For what {each.name} has printed, run nefia service logs {each.name}.")
+
+
+def _job(name: str, schedule: ScheduleStatus) -> Cells:
+    last = schedule.last
+    of_last = (_minute(last.due_at), last.outcome, last.task) if last else (None, None, None)
+    return (name, schedule.cron, schedule.zone, *of_last, _minute(schedule.next_at))
+
+
+def _minute(instant: str | None) -> str | None:
+    """Shorten 2027-03-28T04:30:00+02:00 to 2027-03-28 04:30."""
+    return instant[:16].replace("T", " ") if instant else None
 
 
 def _stop_timeout(service: ServiceStatus) -> str | None:
@@ -157,3 +177,40 @@ def reload(setup: Setup, name: str) -> None:
     if reason := answer.result.not_reloaded:
         raise Conflict(reason, hint=f"to restart it, run nefia service restart {name}")
     show(answer, f"{name} has been reloaded.")
+
+
+@service.command()
+@_NAME
+@click.option(
+    "--wait",
+    is_flag=True,
+    help="Wait until the run has ended, for at most --timeout, and print its output.",
+)
+@changing
+@pass_setup
+def run(setup: Setup, name: str, wait: bool) -> int:
+    """Run a scheduled job once, now.
+
+    It waits for a run that is going on, and the schedule goes on as before. With --wait, the exit
+    code is 0 if the run has succeeded, and 1 if it has not.
+    """
+    began = time.monotonic()
+    services = setup.call(ServiceList()).services
+    found = next((each for each in services if each.name == name), None)
+    if found is None or found.schedule is None:
+        raise NotFound(f"no service with a schedule is named {name}", hint="see nefia service list")
+    if not found.wanted:
+        raise Conflict(f"{name} is stopped", hint=f"first run nefia service start {name}")
+    now = int(time.time())
+    push = QueuePush(
+        payload=Json(RUN_PAYLOAD),
+        queue=name,
+        key=key_of_run(name, now if now % 60 else now + 1),  # A full minute may be the schedule's.
+        max_attempts=found.schedule.max_attempts,
+    )
+    answer = through_failover(setup, push)
+    task_id = answer.result.task.id
+    if wait:
+        return show_outcome(setup, task_id, began)
+    show(answer, f"{name} runs as task {task_id}; see nefia service logs {name}.")
+    return 0

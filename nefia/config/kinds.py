@@ -34,6 +34,7 @@ from nefia.config.validation import (
     portal,
     public_addresses,
     reactor,
+    schedules,
     services,
     unit_data,
     virtual_ips,
@@ -114,7 +115,7 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
     match service:
         case CommandConfig():
             return ConfigKind(
-                checks=(services.check_commands,),
+                checks=(services.check_commands, schedules.check_keys, schedules.check_queues),
                 advice=services.advice_on_homes,
                 code_files=partial(services.code_files, service),
             )

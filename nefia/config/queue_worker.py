@@ -63,7 +63,7 @@ def job_seconds(service: _Stoppable) -> float:
 
     `nefia queue work` ends them itself, in time to return their tasks. Any other worker is killed.
     """
-    if isinstance(service, CommandConfig) and service.is_queue_worker:
+    if isinstance(service, CommandConfig) and service.works_on_queue:
         return service.stop_timeout
     return planned_stop_seconds(service)
 

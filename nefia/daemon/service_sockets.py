@@ -1,4 +1,4 @@
-"""Gives each service with `queues:` or `keys:` a socket of its own, and tells it the sockets.
+"""Gives each service with `queues:`, `keys:` or a schedule a socket of its own, and names it.
 
 The socket is opened at each start, with the grants of that run. So a worker that finishes its jobs
 after a push has taken its queue away can still acknowledge them.
@@ -22,7 +22,7 @@ from nefia.admin.socket_file import listening
 from nefia.base.errors import NefiaError, ServiceFailed
 from nefia.base.places import SYSTEM_CONFIG, SYSTEM_STATE_DIR
 from nefia.base.threads import in_thread
-from nefia.config.schema.grants import Grants, grants_of
+from nefia.config.schema.grants import Grants, grants_of, has_written_grants
 from nefia.config.schema.service_base import ServiceBase
 from nefia.config.schema.top_level import Config
 from nefia.daemon.worker_socket import DIRECTORY_MODE, make_directory
@@ -69,11 +69,15 @@ class ServiceSockets(Sockets):
             variables[OWN_WORKER_SOCKET] = str(workers)
         if service is None:
             return variables
-        if grants_of(service) and SOCKET not in dict(service.env):
-            variables[SOCKET] = str(socket_path(config.state_dir, service))
+        # A scheduled job's own commands would be held to the one queue of its worker.
+        if has_written_grants(service) and SOCKET not in dict(service.env):
+            variables[SOCKET] = self.path_for(service)
         if _cannot_read_state_dir(config, service):
             variables[STATE_DIR] = str(config.state_dir.absolute())
         return variables
+
+    def path_for(self, service: ServiceBase) -> str:
+        return str(socket_path(self._config().state_dir, service))
 
     async def open_for(self, service: ServiceBase) -> None:
         for name in [*self._open]:

@@ -58,7 +58,7 @@ from nefia.node.history import EventRecorder
 from nefia.node.housekeeping import Housekeeping
 from nefia.node.leader_services import LeaderServices
 from nefia.node.monitors.backups import Backups
-from nefia.node.monitors.clock_skew import ClockJudge, ClockSkewMonitor
+from nefia.node.monitors.clock_skew import AgreedTime, ClockJudge, ClockSkewMonitor
 from nefia.node.monitors.config_drift import DriftMonitor
 from nefia.node.monitors.crash_loops import CrashLoops
 from nefia.node.monitors.dangers import RepairNotice, dangers_of_members
@@ -88,6 +88,7 @@ from nefia.node.replication.replica import Replica
 from nefia.node.replication.state_rebuild import StateRebuilder
 from nefia.node.replication.tail_check import TailCheck
 from nefia.node.returning_members import ReturningMembers
+from nefia.node.schedules import Scheduler
 from nefia.node.settings import Settings
 from nefia.node.snapshot.installer import Installer
 from nefia.node.snapshot.repair import SnapshotRepair
@@ -393,6 +394,11 @@ class Node:
         self.conditions.add_source(partial(held_up_hosts, self.replica))
         self.conditions.add_source(partial(unserved_queues, self.replica, self._clock))
         self.conditions.add_source(ScheduledJobs(self.replica, self._clock).notices)
+        self._agreed_time = AgreedTime(self._raft, health, self._clock, _utc_ms)
+        self.scheduler = Scheduler(
+            self.replica, self._clock, self._agreed_time.now, lambda: self.services
+        )
+        self.conditions.add_source(self.scheduler.notices)
         crash_loops = CrashLoops(self.replica, self._clock, lambda: self.placement.records.existing)
         self.conditions.add_source(crash_loops.notices)
         self.backups = Backups(self.replica, self._clock, _utc_ms)
@@ -449,6 +455,8 @@ class Node:
                 nursery.start_soon(self.duplicates.serve, term)
                 nursery.start_soon(self.duplicates.run)
                 nursery.start_soon(self.placement.run)
+                if self.may_lead:  # A witness knows no schedules, and would end them all.
+                    nursery.start_soon(self.scheduler.lead)
                 for task in self.leader_tasks:
                     nursery.start_soon(task)
         finally:
@@ -773,6 +781,7 @@ class Node:
     def on_peer_refreshed(self, welcome: Welcome, round_trip_seconds: float) -> None:
         self._clock_skew.check(welcome, utc_ms=_utc_ms(), round_trip_seconds=round_trip_seconds)
         self.clock_judge.report()
+        self._agreed_time.note(welcome)
 
     def on_first_attempt(self, peer: str) -> None:
         if self._mesh.met(peer) is None:

@@ -172,6 +172,7 @@ class ServiceFactory:
         self._node.member_health.update(services=names)
         is_needed = any(kind_of(each).needs_right_clock for each in self._configs)
         self._node.clock_judge.set_needed(is_needed=is_needed)
+        self._node.scheduler.configure(self._configs)
 
     def _set_deadline(self, gone_by: float) -> None:
         for each in self._own:

@@ -59,6 +59,10 @@ class Sockets:
         """Return the variables that name them. A reload may change those."""
         return {}
 
+    def path_for(self, service: ServiceBase) -> str:
+        """Return the path of the socket that `open_for` opens."""
+        return ""
+
     async def open_for(self, service: ServiceBase) -> None:
         """Serve a service's grants during the run that is about to start. Raises ServiceFailed."""
 

@@ -33,6 +33,7 @@ from nefia.services.guarded.external_service import (
     UnitService,
     stray_link,
 )
+from nefia.services.guarded.scheduled_command import ScheduledCommand
 from nefia.services.guarded.worker_service import WorkerCommand, WorkerUnit
 from nefia.services.interface import GuardedService, Service, Supervisable
 from nefia.services.portal import PortalService
@@ -107,10 +108,9 @@ def kind_of(config: Supervisable) -> Kind:
         return Kind(fences=fencing_status.in_daemon, guarded=None)
     match config:
         case CommandConfig():
-            service = WorkerCommand if config.is_worker else CommandService
             return Kind(
                 fences=fencing_status.of_commands,
-                guarded=partial(service, config),
+                guarded=partial(_command, config),
                 ready=config.ready,
                 before_start_seconds=config.before_start_timeout if config.before_start else 0.0,
                 migrate_seconds=config.migrate_timeout if config.migrate else 0.0,
@@ -180,6 +180,12 @@ def kind_of(config: Supervisable) -> Kind:
             )
         case _:
             assert_never(config)
+
+
+def _command(config: CommandConfig, guard: GuardLink) -> CommandService:
+    if config.schedule:
+        return ScheduledCommand(config, guard)
+    return WorkerCommand(config, guard) if config.is_worker else CommandService(config, guard)
 
 
 def _reactor(config: ReactorConfig, parts: Parts) -> Service:

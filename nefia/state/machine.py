@@ -29,6 +29,7 @@ from nefia.state import commands
 from nefia.state.application import Application, Host, hosted, other_machine
 from nefia.state.cluster import data
 from nefia.state.cluster.history import History
+from nefia.state.cluster.schedules import ScheduleTable
 from nefia.state.cluster.service_lease import ServiceLease
 from nefia.state.cluster.statements import StatementTable
 from nefia.state.cluster.trials import TrialTable
@@ -42,7 +43,7 @@ from nefia.state.queue import share
 from nefia.state.queue.index import timer_ms
 from nefia.state.queue.keys import SpentKeys
 from nefia.state.queue.order import HostOrders
-from nefia.state.queue.schedules import Job, scheduled_jobs
+from nefia.state.queue.schedules import Job, last_run, scheduled_jobs
 from nefia.state.queue.successes import Successes
 from nefia.state.queue.tasks import Queue, interned
 from nefia.state.queue.unserved import Unserved, unserved_queues
@@ -71,6 +72,7 @@ from nefia.state.records import (
     Refusal,
     Request,
     Restore,
+    Schedule,
     Session,
     Slot,
     SpentKey,
@@ -132,7 +134,7 @@ _OWN_RECORDS: dict[Restore, tuple[type[Record], ...]] = {
         ApplicationPart,
     ),
     Restore.LOCAL: (Statement, Trial),
-    Restore.VOID: (Request, Slot),
+    Restore.VOID: (Request, Slot, Schedule),
 }
 """The records that `Machine` loads, saves and restores by name, since each has its own part."""
 for _kind in KINDS.values():
@@ -202,6 +204,7 @@ class Machine:
         )
         self.statements = StatementTable(of[Statement])
         self.trials = TrialTable(of[Trial], self.statements)
+        self.schedules = ScheduleTable(of[Schedule])
         self._pending_restore: PendingRestore | None = None
         self.replaced = 0
         """Counts completed restores. Watchers get no events for the records that a restore
@@ -321,7 +324,10 @@ class Machine:
             commands.PushInSlot: queue.push,
             commands.PushBeaconEvent: queue.push_beacon_event,
             commands.PushClusterEvent: queue.push,
-            commands.PushPeriod: queue.push_period,
+            commands.PushPeriod: partial(self.schedules.push_period, queue),
+            commands.BeginSchedule: self.schedules.begin,
+            commands.PushRun: partial(self.schedules.push_run, queue, self.budget),
+            commands.EndSchedule: partial(self.schedules.end, queue),
             commands.ClaimTasks: queue.claim,
             commands.ClaimOldestTasks: queue.claim,
             commands.ClaimTasksV4: queue.claim,
@@ -608,6 +614,7 @@ class Machine:
         self._sessions = new.sessions
         self._queue = new.queue
         self._requests = RequestCache(())
+        self.schedules.void(self._queue, now)
         self._connect(self.budget.limit)
         self.budget.rebase_reserves()
         self.replaced += 1
@@ -675,6 +682,7 @@ class Machine:
             + self.service_lease.table.digest()
             + self.statements.digest()
             + self.trials.digest()
+            + self.schedules.digest()
             + (self.application.digest() if self.application else 0)
         )
         return f"{total % DIGEST_MODULUS:0{2 * DIGEST_BYTES}x}"
@@ -796,6 +804,9 @@ class Machine:
     def scheduled_jobs(self) -> list[Job]:
         return [*scheduled_jobs(self._queue)]
 
+    def last_run(self, queue: str) -> Task | None:
+        return last_run(self._queue, queue)
+
     def expiry_ms_of(self, task: Task) -> int:
         """Return when the retention of a finished task ends."""
         return self._queue.expiry_ms_of(task)
@@ -914,6 +925,7 @@ class Machine:
             filter(None, (self._queue.retention,)),
             self.statements.in_order(),
             self.trials.in_order(),
+            self.schedules.in_order(),
             map(sessions.__getitem__, session_ids),
             map(periods.__getitem__, sorted(periods)),
             tasks,

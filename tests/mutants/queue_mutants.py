@@ -15,6 +15,9 @@ HELD = "nefia/admin/held_tasks.py"
 COURIER = "nefia/admin/courier.py"
 STATE_TESTS = "tests/state/test_exchange.py"
 HELD_TESTS = "tests/admin/test_held_tasks.py"
+SCHEDULER = "nefia/node/schedules.py"
+SCHEDULES = "nefia/state/cluster/schedules.py"
+SCHEDULE_TESTS = "tests/node/test_schedule_rule.py"
 AHEAD_TESTS = "tests/admin/test_claiming_ahead.py"
 
 
@@ -24,6 +27,10 @@ def _mutant(name: str, file: str, old: str, new: str, tests: tuple[str, ...]) ->
 
 def _ahead(name: str, file: str, old: str, new: str, test: str, simulated: bool = False) -> Mutant:
     return Mutant(30, f"claiming ahead: {name}", file, old, new, (test,), simulated, "workers")
+
+
+def _schedule(name: str, file: str, old: str, new: str, test: str) -> Mutant:
+    return _mutant(f"a schedule: {name}", file, old, new, (test,))
 
 
 def _room(name: str, file: str, old: str, new: str, test: str) -> Mutant:
@@ -275,5 +282,40 @@ QUEUE_MUTANTS = (
         'if refusal.code != "lease_lost":',
         "if False:",
         f"{STATE_TESTS}::TestALateResult::test_is_refused_once_another_worker_has_the_task",
+    ),
+    _schedule(
+        "a former leader's push counts again",
+        SCHEDULES,
+        "if known is None or (known.timetable, known.since_s) != seen:",
+        "if known is None:",
+        "tests/simulation/test_year_of_schedules.py",
+    ),
+    _schedule(
+        "a run in the future blocks the others",
+        SCHEDULER,
+        " or now < known.since_s - SET_BACK_SECONDS:",
+        ":",
+        SCHEDULE_TESTS,
+    ),
+    _schedule(
+        "a run in the future blocks its own time",
+        SCHEDULES,
+        "if command.is_on_time and _has_run_long_ago(outcome, now):",
+        "if False:",
+        SCHEDULE_TESTS,
+    ),
+    _schedule(
+        "a corrected clock repeats the last run",
+        SCHEDULER,
+        "if since < known.run_s < now - ON_TIME_SECONDS:",
+        "if False:",
+        SCHEDULE_TESTS,
+    ),
+    _schedule(
+        "a repeated hour repeats its run",
+        "nefia/base/timetable.py",
+        "(seconds := int(each.timestamp())) > moment:",
+        "seconds := int(each.timestamp()):",
+        SCHEDULE_TESTS,
     ),
 )

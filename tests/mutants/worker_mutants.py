@@ -88,8 +88,8 @@ WORKER_MUTANTS = (
     _mutant(
         "a command's finishes_jobs is ignored",
         "nefia/config/schema/services.py",
-        "self.finishes_jobs or self.is_queue_worker",
-        "self.is_queue_worker",
+        "self.finishes_jobs or self.works_on_queue",
+        "self.works_on_queue",
         f"{STOP_TESTS}::test_a_failure_ends_the_wait_for_a_declared_worker",
     ),
     _mutant(

@@ -219,6 +219,9 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.NotePreparation(3, "web"),
     c.EndTrial(3, "exit code 1", "a secret differs"),
     c.NoteMigration(3, "web"),
+    c.BeginSchedule("backup", "30 4 * * * UTC", 1_790_000_000),
+    c.PushRun("backup", "30 4 * * * UTC", 1_790_000_000, 1_790_051_400, 2, True, 60_000, 3),
+    c.EndSchedule("backup"),
 )
 
 CHANGE_EXAMPLES = tuple(Change(1_234_567, "r-1", command) for command in COMMAND_EXAMPLES)

@@ -127,6 +127,7 @@ def test_kinds_name_the_classes_of_records() -> None:
     driver.do(commands.SetStateLimit(1 << 30))
     driver.do(commands.PutStatement("ca", 1, 0, b"", b""))
     driver.do(commands.BeginTrial(1, 0, b"", b""))
+    driver.do(commands.BeginSchedule("backup", "30 4 * * * UTC", 1))
     driver.do(commands.SetKeyDisabled("A" * 43 + "=", True))
     driver.do(commands.AddTunnelPeerV4("wg0", "laptop", "A" * 43 + "=", owner="Anna"))
     driver.do(commands.SetTunnelDefaults("wg0", lifetime_ms=1))
@@ -276,6 +277,9 @@ STRANGE: list[Command] = [
     commands.NotePreparation(HUGE, NO_TEXT),
     commands.EndTrial(HUGE, NO_TEXT),
     commands.NoteMigration(HUGE, NO_TEXT),
+    commands.BeginSchedule(NO_TEXT, NO_TEXT, HUGE),
+    commands.PushRun(NO_TEXT, NO_TEXT, HUGE, -HUGE, HUGE, True, HUGE, -HUGE),
+    commands.EndSchedule(NO_TEXT),
     commands.BeginRestore(NO_TEXT, HUGE, HUGE, HUGE, -HUGE, HUGE),
     commands.RestorePart(NO_TEXT, 0, b"\xc1", b""),
     commands.EndRestore(NO_TEXT, HUGE, HUGE),

@@ -48,6 +48,7 @@ from nefia.state.records import (
     RedoneTask,
     Refusal,
     Request,
+    Schedule,
     SealedSecret,
     Session,
     SessionOutcome,
@@ -208,4 +209,5 @@ RECORDS: tuple[Record, ...] = (
     HostOrder("default", "web-1", 70_000, 3),
     TaskPlace(4, 60_000),
     Trial(3, ("web",), "failed", FALLBACK, "a secret", True, ("web",), "exit code 1", 2, ("web",)),
+    Schedule("backup", "30 4 * * * UTC", 1_790_000_000, 1_789_990_000, 2, 60_000),
 )

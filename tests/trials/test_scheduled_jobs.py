@@ -1,8 +1,8 @@
 """Follows docs/guides/scheduled-jobs.md on Debian machines with systemd.
 
-Only the period is shorter than the page's. In each round the leader is killed and loses its power
-just before the timers fire, and is switched over and restarted while the job runs. The job must
-begin and end once for each period.
+The job runs each minute. In each round the leader is killed and loses its power just before a run
+is due, and is switched over and restarted while the job runs. The job must begin and end once for
+each minute.
 """
 
 import time
@@ -14,29 +14,27 @@ from tests.lab.procedures import PUSH
 from tests.lab.site import Site
 from tests.manual.pages import blocks
 from tests.trials.fleet_pages import CRASHES, PLANNED, follow, formed, strike, tasks_of
-from tests.waiting import at_leisure
+from tests.waiting import LIMIT_SECONDS, at_leisure
 
 PAGE = "docs/guides/scheduled-jobs.md"
-PERIOD_SECONDS = 15
+PERIOD_SECONDS = 60
 LEAD_SECONDS = 1.0
-"""A crash comes this long before a period begins, so that the timers find no leader."""
+"""A crash comes this long before a period begins, so that no leader pushes its run on time."""
 JOB = """#!/bin/sh
 echo "${NEFIA_TASK_KEY#report@}" >>/var/log/report.begun
 sleep 3
 echo "${NEFIA_TASK_KEY#report@}" >>/var/log/report.ended
 """
 
+within_a_period = partial(at_leisure, seconds=PERIOD_SECONDS + LIMIT_SECONDS)
+
 
 def set_up(site: Site) -> None:
-    service, unit, timer, enable, *_ = blocks(PAGE)
+    service = blocks(PAGE)[0]
     for machine in site.machines:
         machine.write("usr/local/bin/report", JOB)
-    follow(site.machines[0], service)
+    follow(site.machines[0], service, service.text.replace("30 4 * * *", "* * * * *"))
     site.machines[0].type(PUSH)
-    for machine in site.machines:
-        follow(machine, unit, unit.text.replace("--period 1h", f"--period {PERIOD_SECONDS}s"))
-        follow(machine, timer, timer.text.replace("hourly", f"*:*:0/{PERIOD_SECONDS}"))
-        follow(machine, enable)
 
 
 def periods(machines: list[NspawnMachine], what: str) -> Counter[int]:
@@ -64,15 +62,16 @@ def test_the_job_runs_once_in_each_period(debian, image, timeouts, sized):
             if fault in CRASHES:
                 time.sleep(max(period - LEAD_SECONDS - time.time(), 0))
             else:
-                at_leisure(partial(has, machines, "begun", period), "the job has begun")
+                within_a_period(partial(has, machines, "begun", period), "the job has begun")
             strike(site, leader, fault)
-            at_leisure(partial(has, machines, "ended", period), "the job has ended")
+            within_a_period(partial(has, machines, "ended", period), "the job has ended")
         last = next_period()
-        at_leisure(partial(has, machines, "ended", last), "the job runs after the faults")
+        within_a_period(partial(has, machines, "ended", last), "the job runs after the faults")
         wanted = range(first, last + 1, PERIOD_SECONDS)
         for what in ("begun", "ended"):
             counts = periods(machines, what)
             assert [counts[period] for period in wanted] == [1] * len(wanted), (what, counts)
         keys = Counter(task["key"] for task in tasks_of(site.healthy(), "report"))
         assert {keys[f"report@{period}"] for period in wanted} == {1}
-        follow(machines[0], blocks(PAGE)[-1])
+        for block in blocks(PAGE)[1:]:
+            follow(machines[0], block)

@@ -29,7 +29,12 @@ class ServiceActions:
                 if _asks_for_the_leader(request):
                     raise
                 is_local = True
-        listed = api.Services(self._node.node_id, self._node.services.status())
+        scheduler = self._node.scheduler
+        services = [
+            replace(each, schedule=scheduler.status(each.name))
+            for each in self._node.services.status()
+        ]
+        listed = api.Services(self._node.node_id, services)
         return replace(listed, consistency="local") if is_local else listed
 
     service_list = Action(api.ServiceList, _list)

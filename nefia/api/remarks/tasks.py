@@ -115,9 +115,9 @@ class JobNotRun(Notice, tag="job_not_run"):
 
     headline = "the scheduled job {queue} does not run"
     remedy = (
-        "Check with `nefia service list` that its worker runs, and that the worker and the timer "
-        "spell the queue alike. If the timer has filled a wrong queue, delete those tasks with "
-        "`nefia queue remove --queue NAME --state pending`."
+        "Check with `nefia service list` that its service runs. If a timer pushes its tasks, check "
+        "that the worker and the timer spell the queue alike. If the timer has filled a wrong "
+        "queue, delete those tasks with `nefia queue remove --queue NAME --state pending`."
     )
     alerts = True
     scope = "cluster"
@@ -142,6 +142,58 @@ class JobNotRun(Notice, tag="job_not_run"):
 
     def has_spread(self, former: JobNotRun) -> bool:
         return self.other_hosts > former.other_hosts
+
+
+class JobMissed(Notice, tag="job_missed"):
+    """A service with a `schedule` has missed runs, because the cluster was down, the service was
+    stopped, or an earlier run took too long. Only the newest run is made up for. The notice ends an
+    hour after the last one."""
+
+    headline = "the scheduled job {queue} has missed a run"
+    remedy = (
+        "See with `nefia service list` whether it runs again, and with `nefia cluster history` "
+        "what has held it up. If its runs take longer than the time between them, widen its "
+        "`schedule`."
+    )
+    alerts = True
+    scope = "cluster"
+    is_replicated = True
+    subject_fields = ("queue",)
+    lasts_seconds = 0.0
+    queue: Public[str]
+    """The service's name, which is also its queue."""
+    runs: int
+    """How many runs it has missed. At most 1000 are counted for one outage."""
+    expires_in_seconds: int
+    """When this notice ends."""
+
+    def fact(self) -> str:
+        runs = "1 run" if self.runs == 1 else f"{self.runs} runs"
+        return f"the scheduled job {self.queue} has missed {runs}"
+
+    def has_lapsed(self, age_seconds: float) -> bool:
+        return age_seconds >= self.expires_in_seconds
+
+
+class ScheduleHeldUp(Notice, tag="schedule_held_up"):
+    """The leader cannot push the runs of a service with a `schedule`: the members' clocks are more
+    than a minute apart, the state is full, or a member runs nefia 0.10. The newest run is made up
+    for once that has ended."""
+
+    says = "the runs of the scheduled job {queue} cannot start: {reason}"
+    headline = "the scheduled job {queue} cannot start"
+    remedy = (
+        "If the members disagree on the time, synchronize their clocks with NTP. Otherwise make "
+        "room in the state, or finish the upgrade."
+    )
+    alerts = True
+    scope = "cluster"
+    subject_fields = ("queue",)
+    lasts_seconds = 60.0
+    queue: Public[str]
+    """The service's name, which is also its queue."""
+    reason: str
+    """Why the leader cannot push them."""
 
 
 class QueueNotServed(Notice, tag="queue_not_served"):

@@ -26,7 +26,7 @@ from msgspec.structs import replace
 from nefia.admin.held_tasks import CERTAIN_SHARE, Lease
 from nefia.admin.reports import AttemptFailed, AttemptPostponed, ShortenableResult
 from nefia.api.queue import NOT_BEGUN, Task, is_lease_expiry
-from nefia.base.command_runner import CommandRunner
+from nefia.base.command_runner import CommandRunner, Dialogue
 from nefia.base.errors import InvalidArgument
 from nefia.base.mask import PATH_VARIABLES, SECRET_NAME, Mask, passwords_in
 from nefia.base.procfs import Process
@@ -121,6 +121,16 @@ class _Interruption:
     retry_after: float | None
 
 
+class _Printing(Dialogue):
+    """Copies a command's output to the worker's own. A closed stdout must not end the command."""
+
+    def filter(self, chunk: bytes) -> bytes:
+        with suppress(OSError):
+            sys.stdout.buffer.write(chunk)
+            sys.stdout.buffer.flush()
+        return chunk
+
+
 class _HostIsBusy(Exception):
     """The host has not taken the command, because that of an earlier task still runs there."""
 
@@ -136,6 +146,7 @@ class TaskCommand:
     argv: tuple[str, ...]
     secrets: Secrets
     is_raw: bool
+    prints_output: bool = False
     is_ssh: bool = False
     is_cancelled: Callable[[str], bool] | None = None
     """Tells by a task's id whether the host need not wait for its command any more. None if the
@@ -242,7 +253,7 @@ class TaskCommand:
             _environment(task),
             text=remote.input if remote else self._input(task),
             max_output_bytes=MAX_OUTPUT_BYTES,
-            dialogue=remote,
+            dialogue=_Printing() if self.prints_output else remote,
             awaits_group=remote is None,  # ssh's own processes, such as a proxy, do no work.
             keepers=self.keepers,
         )

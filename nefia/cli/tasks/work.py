@@ -113,6 +113,16 @@ def _is_cancelled(client: Client, task_id: str) -> bool:
     help="Also keep this environment variable's value out of the stored output.",
 )
 @click.option(
+    "--print-output",
+    is_flag=True,
+    help="Also print what a command prints, at once and with no value masked.",
+)
+@click.option(
+    "--socket",
+    metavar="PATH",
+    help="Reach the daemon on this socket. Unlike NEFIA_SOCKET, the commands do not inherit it.",
+)
+@click.option(
     "--lease",
     default="30s",
     metavar="DURATION",
@@ -144,6 +154,8 @@ def work(setup: Setup, /, command: tuple[str, ...], **options: Any) -> None:
         raise click.UsageError("--queue must not be empty.")
     if options["unordered"] and not options["is_ssh"]:
         raise click.UsageError("--unordered needs --ssh. Other tasks keep no order anyway.")
+    if options["print_output"] and options["is_ssh"]:
+        raise click.UsageError("--print-output excludes --ssh. Use nefia queue show ID.")
     if shutil.which(command[0]) is None:
         raise InvalidArgument(
             f'"{command[0]}" is not a program that this user can run',
@@ -153,7 +165,7 @@ def work(setup: Setup, /, command: tuple[str, ...], **options: Any) -> None:
     retry_on = options["retry_on"]
     if options["is_ssh"] and retry_on is None:
         retry_on = frozenset()
-    client = Client(setup.socket_path())
+    client = Client(options["socket"] or setup.socket_path())
     in_order = options["is_ssh"] and not options["unordered"]
     connections = None
     if options["is_ssh"]:
@@ -165,6 +177,7 @@ def work(setup: Setup, /, command: tuple[str, ...], **options: Any) -> None:
         is_cancelled=partial(_is_cancelled, client) if in_order else None,
         connections=connections,
         is_raw=options["raw"],
+        prints_output=options["print_output"],
         time_limit=options["time_limit"] or None,
         lease_seconds=options["lease"],
         retry_on=retry_on,

@@ -33,6 +33,7 @@ from nefia.config.schema.top_level import Config
 from nefia.config.service_files import MAX_SCRIPT_BYTES, files_of, named_paths
 
 KEY_LEVELS = dict.fromkeys(("reload", "requires", "migrate", "migrate_timeout"), TRIALS_LEVEL)
+KEY_LEVELS |= dict.fromkeys(("schedule", "zone", "time_limit", "max_attempts"), TRIALS_LEVEL)
 """The feature level from which a member can load a service with each of these keys."""
 
 
@@ -53,6 +54,8 @@ class Draft:
     """The services that differ from the version in force. Empty without a copy of that."""
     migrating: tuple[str, ...]
     """The services with `migrate`, unless this is a rollback."""
+    scheduled: tuple[str, ...] = ()
+    """The services with a `schedule`."""
 
 
 def draft(
@@ -97,6 +100,7 @@ def draft(
         local=local,
         services=Outline.of(before).changed_by(running, plan) if before else set(),
         migrating=migrating,
+        scheduled=_scheduled(plan),
     )
 
 
@@ -140,6 +144,11 @@ def _levels(plan: PushPlan) -> dict[str, int]:
     sections = (each for each in plan.services() if isinstance(each, dict))
     used = {key for section in sections for key in section}
     return {key: level for key, level in KEY_LEVELS.items() if key in used}
+
+
+def _scheduled(plan: PushPlan) -> tuple[str, ...]:
+    sections = (each for each in plan.services() if isinstance(each, dict))
+    return tuple(str(each.get("name")) for each in sections if each.get("schedule"))
 
 
 def data_after_rollback(

@@ -7,6 +7,7 @@ from attrs import field, frozen
 from nefia.base.text import InvalidValue, is_printable
 from nefia.config.schema.keys import Kind, Scalar, Texts, described, shown
 from nefia.config.schema.reactor import queue_name
+from nefia.config.schema.service_base import ServiceBase
 
 MAX_GRANTED = 100
 GRANT_KEYS = ("queues", "keys")
@@ -33,8 +34,15 @@ class Grants:
     keys: tuple[str, ...]
 
 
-def grants_of(service: object) -> Grants | None:
+def has_written_grants(service: ServiceBase) -> bool:
+    return any(getattr(service, key, ()) for key in GRANT_KEYS)
+
+
+def grants_of(service: ServiceBase) -> Grants | None:
+    """A scheduled service also has the queue of its runs."""
     queues, keys = (getattr(service, key, ()) for key in GRANT_KEYS)
+    if service.cron:
+        queues = (*queues, service.name)
     return Grants(queues, keys) if queues or keys else None
 
 

@@ -110,6 +110,14 @@ class Declared(NamedTuple):
         return (*self.data, *self.shared_data, *self.accept_local_data)
 
 
+class Cron(NamedTuple):
+    """When a scheduled service runs, and how often it tries."""
+
+    schedule: str
+    zone: str
+    max_attempts: int
+
+
 @frozen(kw_only=True)
 class ServiceBase:
     """The keys that every kind of service has. Durations are in seconds."""
@@ -298,6 +306,11 @@ class ServiceBase:
     def is_worker(self) -> bool:
         """True if its planned stop waits for its jobs, while all other services go on."""
         return False
+
+    @property
+    def cron(self) -> Cron | None:
+        """Its schedule, if it runs only at certain times."""
+        return None
 
     # What the rest of the machine has to know about a service, whatever its kind.
 

@@ -31,16 +31,18 @@ from nefia.config.schema.keys import (
     whole_number,
 )
 from nefia.config.schema.portal import PortalConfig
-from nefia.config.schema.reactor import ReactorConfig
+from nefia.config.schema.reactor import MAX_ATTEMPTS, ReactorConfig
 from nefia.config.schema.service_base import (
     ABSOLUTE_PATH,
     ARGUMENTS,
     ENV_FILE,
+    Cron,
     finishes_jobs_key,
     kind_of,
 )
 from nefia.config.schema.service_base import ServiceBase as ServiceBase
 from nefia.config.schema.systemd import SystemdConfig
+lazy from nefia.base.timetable import checked_cron, zone_named
 
 SHORTEST_KEEPALIVE = "1s"
 LONGEST_KEEPALIVE = "18h"
@@ -53,6 +55,7 @@ MAX_ROUTE_NUMBER = 2**32 - 1
 """The largest metric, and the largest number of a routing table."""
 MAIN_TABLE = 254
 DEFAULT_ROUTE = "default"
+UTC = "UTC"
 CONNTRACK_PROGRAMS = {"conntrackd": "conntrackd", "nft": "nftables"}
 """The programs that `flows` needs, and their packages."""
 STOP_SIGNALS = ("TERM", "INT", "QUIT", "HUP", "USR1", "USR2", "WINCH")
@@ -127,6 +130,25 @@ def _umask(raw: Scalar) -> str | None:
     if not re.fullmatch(r"0?[0-7]{1,3}", str(raw)):
         raise InvalidValue(f'{shown(raw)} is not a umask; write octal digits, such as "0027"')
     return str(raw).zfill(4)
+
+
+def _cron(raw: Scalar) -> str:
+    try:
+        return checked_cron(str(raw))
+    except InvalidValue as error:
+        raise InvalidValue(
+            f"{shown(raw)} is not a schedule, since {error}; write the minute, hour, day, month "
+            'and weekday as for cron, such as "30 4 * * *"'
+        ) from None
+
+
+def _zone(raw: Scalar) -> str:
+    try:
+        return UTC if raw == UTC else zone_named(str(raw)).key
+    except InvalidValue as error:
+        raise InvalidValue(
+            f'{shown(raw)} cannot be used, since {error}; write one such as "Europe/Berlin"'
+        ) from None
 
 
 _INTERFACE_NAME = Kind("interface", _interface)
@@ -367,7 +389,7 @@ class ProgramBase(WithData):
 
 @frozen(kw_only=True)
 class CommandConfig(ProgramBase):
-    """A long-running process, restarted with backoff while this node is the leader."""
+    """A process that the leader keeps running, or runs at the times of its `schedule`."""
 
     is_in_development: bool = field(default=False, eq=False, repr=False)
     """This is no key. The loader sets it for the nodes of `nefia dev` (`config.confinement`)."""
@@ -432,6 +454,26 @@ class CommandConfig(ProgramBase):
         "The signal that asks the program to stop, with or without `SIG`. The time after which it "
         "is killed stays the same.",
     )
+    schedule: str | None = setting(
+        optional(Kind("cron expression", _cron), absent=None),
+        "",
+        "Makes it a [scheduled job](../guides/scheduled-jobs.md): `run` starts at these times, "
+        "such as `30 4 * * *`, and ends by itself. The service is then a worker.",
+    )
+    zone: str = setting(
+        Kind("time zone", _zone), UTC, "The time zone of `schedule`, such as `Europe/Berlin`."
+    )
+    time_limit: float = setting(
+        duration("1s", "720h"),
+        "1h",
+        "With `schedule`: an attempt that takes longer is stopped, and has failed.",
+    )
+    max_attempts: int = setting(
+        whole_number(1, MAX_ATTEMPTS),
+        3,
+        "With `schedule`: how often a run may start. One that fails or is interrupted is repeated "
+        "until then.",
+    )
     finishes_jobs: bool = finishes_jobs_key()
     queues: tuple[str, ...] = queues_key()
     keys: tuple[str, ...] = keys_key()
@@ -448,7 +490,16 @@ class CommandConfig(ProgramBase):
 
     @property
     def is_worker(self) -> bool:
-        return self.finishes_jobs or self.is_queue_worker
+        return self.finishes_jobs or self.works_on_queue
+
+    @property
+    def cron(self) -> Cron | None:
+        return Cron(self.schedule, self.zone, self.max_attempts) if self.schedule else None
+
+    @property
+    def works_on_queue(self) -> bool:
+        """True if its main process is `nefia queue work`, as that of a scheduled job is too."""
+        return self.is_queue_worker or bool(self.schedule)
 
     @property
     def is_queue_worker(self) -> bool:

@@ -62,7 +62,7 @@ def check_commands(config: Config) -> Iterator[Finding]:
         if not service.run:
             key = f"services[{number}].run"
             yield Finding((key,), "is empty; write the program and its arguments")
-        if service.is_queue_worker and service.stop_signal not in QUEUE_WORKER_SIGNALS:
+        if service.works_on_queue and service.stop_signal not in QUEUE_WORKER_SIGNALS:
             yield Finding(
                 (f"services[{number}].stop_signal",),
                 "would kill nefia queue work in the middle of its tasks; leave it out",

@@ -13,7 +13,8 @@ from nefia.raft.effects import Write
 from nefia.raft.entries import Entry, HardState, SnapshotMeta
 from nefia.raft.timing import first_of_next_epoch
 from nefia.state.cluster import placement
-from nefia.state.records import Counters, Memory, Record
+from nefia.state.cluster.schedules import as_restored
+from nefia.state.records import Counters, Memory, Record, Schedule, Task
 from nefia.storage.interface import LogStore
 from nefia.storage.snapshot.backup import Summary
 from nefia.storage.snapshot.format import Encoder, Records, SnapshotOrigin
@@ -63,6 +64,7 @@ def _noted(only: Configuration, summary: Summary, time_ms: int, utc_ms: int) -> 
 
 
 def _carried_over(records: Records, time_ms: int) -> Iterator[tuple[str, Record]]:
+    scheduled = set()
     for kind, record in records:
         match record:
             case Counters():
@@ -71,5 +73,9 @@ def _carried_over(records: Records, time_ms: int) -> Iterator[tuple[str, Record]
                 yield kind, record  # The cluster in the backup was itself restored.
             case Memory() if record.service in _OF_OLD_MEMBERS:
                 pass
+            case Schedule():  # A snapshot has these before its tasks.
+                scheduled.add(record.service)
+            case Task() if record.queue in scheduled:
+                yield kind, as_restored(record, time_ms)
             case _ if record.stored.restore.outlives_cluster:
                 yield kind, record

@@ -1,15 +1,17 @@
 """Compares the members' wall clocks. Each member sends its time in its handshake, the `Welcome`.
 
 A WireGuard peer refuses a handshake whose timestamp is older than the last one that it has seen. So
-a new hub cannot call its clients until its clock has passed that of the hub before it.
+a new hub cannot call its clients until its clock has passed that of the hub before it. And a
+scheduled job must not start because one clock says so.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 import structlog
 
 from nefia.api.remarks import Remark
 from nefia.api.remarks.node import ClocksDiffer, ClocksStrandClients
+from nefia.base.clock import NodeClock
 from nefia.net.handshake import Welcome
 from nefia.node.placement.member_health import MemberHealth
 from nefia.raft.core import Raft
@@ -22,6 +24,8 @@ HARMFUL_MS = 5000
 """WireGuard retries a handshake after this long, so a smaller skew costs at most one retry."""
 WARN_AFTER = 2
 """The skew must show in this many welcomes in a row."""
+AGREED_SECONDS = 60
+"""Clocks that are this close agree on the time for a schedule, which counts in minutes."""
 
 _log = structlog.get_logger("nefia.node")
 
@@ -133,6 +137,45 @@ class ClockJudge:
         behind, ahead, by_ms = _extremes(clocks)
         if by_ms > NOTICE_MS:
             yield ClocksDiffer(behind, ahead, round(by_ms / 1000))
+
+
+class AgreedTime:
+    """The time of day by the clocks of a majority of the voters."""
+
+    def __init__(
+        self, raft: Raft, health: MemberHealth, clock: NodeClock, utc_ms: Callable[[], int]
+    ) -> None:
+        self._raft = raft
+        self._health = health
+        self._clock = clock
+        self._utc_ms = utc_ms
+        self._offsets: dict[str, float] = {}
+        """Each peer's Unix time minus this node's monotonic time. Unlike `ahead_ms`, it stays right
+        when this node's own wall clock jumps."""
+
+    def note(self, welcome: Welcome) -> None:
+        if welcome.utc_ms:
+            self._offsets[welcome.node_id] = welcome.utc_ms / 1000 - self._clock.now()
+
+    def now(self) -> float | None:
+        """Return Unix seconds, or None if no majority agrees."""
+        monotonic = self._clock.now()
+        peers = (peer for peer in self._health.connected() if peer in self._offsets)
+        times = {peer: self._offsets[peer] + monotonic for peer in peers}
+        times[self._health.node_id] = self._utc_ms() / 1000
+        voters = self._raft.log.configuration.voters
+        if not voters:
+            return None
+        return agreed_time((it for name, it in times.items() if name in voters), majority(voters))
+
+
+def agreed_time(times: Iterable[float], needed: int) -> float | None:
+    """Return the latest time that `needed` clocks have reached, if those also agree."""
+    ordered = sorted(times)
+    majorities = zip(ordered, ordered[needed - 1 :], strict=False)
+    return max(
+        (first for first, last in majorities if last - first <= AGREED_SECONDS), default=None
+    )
 
 
 def _extremes(clocks: dict[str, int]) -> tuple[str, str, int]:

@@ -1,6 +1,6 @@
 """Reports the scheduled jobs that no worker runs, and those whose last run has failed.
 
-A *job* is a queue and a host for which a timer pushes one task each *period*, as with a nightly
+A *job* is a queue and a host that get one task each *period*, from a service's `schedule` or from
 `nefia queue push --period`. Nobody looks at those tasks, so a failure would go unnoticed.
 
 Other tasks are not reported. They may wait on purpose, and their exit codes go to whoever has

@@ -32,6 +32,7 @@ from nefia.services.systemd_units import why_cannot_run
 from nefia.services.virtual_ip import placement
 from nefia.services.virtual_ip.interfaces import missing_interfaces
 from nefia.state.cluster.data import Layout, left_behind, record_of
+from nefia.state.queue.index import is_scheduled
 
 
 def new_obstacles(
@@ -133,6 +134,19 @@ def require_holders(node: Node, drafted: Draft, absent: Container[str]) -> None:
                     "is not reachable",
                     hint=f"start {record.holder}, and push again",
                 )
+
+
+def require_free_queues(node: Node, drafted: Draft) -> None:
+    """Raise Conflict if a new schedule would take the tasks of a queue for its runs."""
+    for name in drafted.scheduled:
+        task = node.machine.last_run(name)
+        if task and not is_scheduled(task) and name not in node.machine.schedules.records:
+            raise Conflict(
+                f"the runs of {name} would be tasks in the queue {name}, which has other tasks, "
+                f"such as {task.id}",
+                hint="rename the service. If nothing uses that queue any more, remove its tasks "
+                f"instead, with nefia queue remove --queue {name} --state {task.state.value}",
+            )
 
 
 def _units_of(config: Config) -> set[str]:

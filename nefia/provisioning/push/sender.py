@@ -56,7 +56,12 @@ from nefia.provisioning.push.messages import (
     Store,
 )
 from nefia.provisioning.push.receiver import AWAIT_SECONDS, VALIDATION_SECONDS, Receiver, version_of
-from nefia.provisioning.push.requirements import require_accepted, require_holders, require_one_link
+from nefia.provisioning.push.requirements import (
+    require_accepted,
+    require_free_queues,
+    require_holders,
+    require_one_link,
+)
 from nefia.provisioning.statements import Statements
 from nefia.state.cluster.statements import decode_statement, decode_submission, encode_submission
 from nefia.state.commands import BeginTrial, PutStatement
@@ -147,6 +152,7 @@ class Sender:
         if not is_needless:
             self._require_majority(answers)
             require_holders(self._node(), drafted, absent)
+            require_free_queues(self._node(), drafted)
         if not (source.rollback_of or source.is_staged):  # This node has the new files already.
             changes[self._node().node_id] = drafted.changes or []
         return PushChecked(version, changes, absent, is_needless, unequal)

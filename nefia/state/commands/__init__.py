@@ -25,6 +25,7 @@ from nefia.state.commands.grants import *  # noqa: F403
 from nefia.state.commands.kv import *  # noqa: F403
 from nefia.state.commands.passkeys import *  # noqa: F403
 from nefia.state.commands.people import *  # noqa: F403
+from nefia.state.commands.schedules import *  # noqa: F403
 from nefia.state.commands.secrets import *  # noqa: F403
 from nefia.state.commands.sessions import *  # noqa: F403
 from nefia.state.commands.tasks import *  # noqa: F403

@@ -1,7 +1,8 @@
 """Finds each scheduled job's last success, and the runs that no worker has picked up.
 
-A nightly backup, for example, gets one task a day from `nefia queue push --period`. A *job* is a
-queue and a host that have such tasks, and a *period* is the time for which one task stands.
+A nightly backup, for example, gets one task a day from its service's `schedule`, or from
+`nefia queue push --period`. A *job* is a queue and a host that have such tasks, and a *period* is
+the time for which one task stands.
 """
 
 from collections.abc import Iterator
@@ -10,7 +11,17 @@ from itertools import islice
 from attrs import frozen
 
 from nefia.state.commands import NO_HOST
-from nefia.state.queue.index import ANY, CANCELLED, DEAD, DONE, LEASED, READY, Bucket, is_scheduled
+from nefia.state.queue.index import (
+    ANY,
+    CANCELLED,
+    DEAD,
+    DELAYED,
+    DONE,
+    LEASED,
+    READY,
+    Bucket,
+    is_scheduled,
+)
 from nefia.state.queue.tasks import REPLACED, Queue
 from nefia.state.records import Task
 
@@ -47,6 +58,14 @@ def scheduled_jobs(tasks: Queue) -> Iterator[Job]:
         # Tasks behind a retry wait for their host, and not for a worker.
         backlog = None if tasks.order.is_held_up(queue, host) else _backlog(tasks, queue, bucket)
         yield Job(queue, host, last_done, backlog)
+
+
+def last_run(tasks: Queue, queue: str) -> Task | None:
+    """Return the task of this queue that runs, or else the newest."""
+    bucket = tasks.index.bucket(queue, ANY)
+    stages = (LEASED,) if bucket.at(LEASED) else (READY, DELAYED, DONE, DEAD, CANCELLED)
+    newest = [bucket.at(stage).last() for stage in stages if bucket.at(stage)]
+    return tasks.table[max(newest)] if newest else None
 
 
 def _backlog(tasks: Queue, queue: str, bucket: Bucket) -> Backlog | None:

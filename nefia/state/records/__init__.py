@@ -23,6 +23,7 @@ from nefia.state.records.people import *  # noqa: F403
 from nefia.state.records.record import *  # noqa: F403
 from nefia.state.records.record import DECLARED, by_kind
 from nefia.state.records.record import KINDS as KINDS
+from nefia.state.records.schedules import *  # noqa: F403
 from nefia.state.records.secrets import *  # noqa: F403
 from nefia.state.records.trials import *  # noqa: F403
 from nefia.state.records.tunnels import *  # noqa: F403

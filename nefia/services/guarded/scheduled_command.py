@@ -1,0 +1,42 @@
+"""Runs a command with a `schedule` as a worker: `nefia queue work`, with `run` as its command.
+
+The guard sees an ordinary worker. So a run has the service's user, variables, confinement and
+fence, a planned stop waits for it, and two runs never overlap. `node.schedules` pushes the tasks.
+"""
+
+import sys
+
+from attrs import evolve
+
+from nefia.base.text import format_duration
+from nefia.config import ServiceConfig
+from nefia.config.schema.services import CommandConfig
+from nefia.guard.ipc import Start
+from nefia.services.guarded.worker_service import WorkerCommand
+from nefia.services.interface import Tenure
+
+NEFIA = (sys.executable, "-E", "-P", "-m", "nefia")
+"""The service's PYTHONPATH and its directory are meant for the job, and not for nefia."""
+
+
+class ScheduledCommand(WorkerCommand):
+    async def _start_message(self, tenure: Tenure, config: ServiceConfig) -> Start:
+        assert isinstance(config, CommandConfig)
+        if config.run:  # A migration has none.
+            config = evolve(config, run=_worker(config, tenure.sockets.path_for(config)))
+        return await super()._start_message(tenure, config)
+
+
+def _worker(config: CommandConfig, socket: str) -> tuple[str, ...]:
+    return (
+        *NEFIA,
+        "queue",
+        "work",
+        f"--queue={config.name}",
+        f"--socket={socket}",
+        f"--time-limit={format_duration(config.time_limit)}",
+        "--raw",
+        "--print-output",
+        "--",
+        *config.run,
+    )
