@@ -127,10 +127,22 @@ class Shop:
         """Wait until all services run and the customer is served, and return the machine."""
         return self.customer.await_service(by=self.site.serving())
 
+    def await_standbys(self):
+        """Wait until each machine could lead, and return the leader.
+
+        The cuts of an earlier scene leave a warning and a suspect node for ten minutes.
+        """
+
+        def could_lead():
+            answer = self.site.cluster.wait_healthy().ask("members")
+            return answer and all(it["fitness"] != "unfit" for it in answer["members"])
+
+        at_leisure(could_lead, "all could lead", MOVE_SECONDS)
+        return self.serving()
+
     def begin_to_count(self):
         """Forget what earlier scenes have lost, and return the leader."""
-        self.site.healthy(MOVE_SECONDS)
-        leader = self.serving()
+        leader = self.await_standbys()
         self.customer.losses.clear()
         self._earlier_notes = self._noted()
         return leader
@@ -153,7 +165,7 @@ class Shop:
         return self.site.leader().run(*sqlite, sql).stdout.split()
 
     def switch_over(self, to=None):
-        leader = self.site.healthy(MOVE_SECONDS)
+        leader = self.await_standbys()
         to = to or self.site.others(leader)[0]
         leader.type(f"nefia cluster transfer-leader --to {to}")
         assert self.serving() is to

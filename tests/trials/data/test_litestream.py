@@ -11,7 +11,7 @@ from tests import ROOT
 from tests.lab import faults
 from tests.lab.hosts import needs
 from tests.trials.data.litestream import DATABASE, EXIT_STATUS, SERVICES, Shop
-from tests.trials.data.shop import MOVE_SECONDS, PAGE, shop_site
+from tests.trials.data.shop import PAGE, shop_site
 from tests.waiting import at_leisure
 
 pytestmark = needs("micromamba")
@@ -122,7 +122,7 @@ class TestRecipe:
         assert shop.customer.losses == []
         assert not shop.lost_notes()
 
-        shop.site.healthy(MOVE_SECONDS)
+        shop.await_standbys()
         time.sleep(3)
         early = shop.customer.highest
         time.sleep(5)
