@@ -11,6 +11,7 @@ FILES = {
     "docs/start/compose.md": "tests/trials/compose/test_life.py",
     "docs/guides/compose.md": "tests/trials/compose/test_life.py",
     "docs/guides/data.md": "tests/trials/data/shop.py",
+    "docs/guides/databases.md": "tests/trials/databases/steps.py",
     "docs/start/fleet.md": "tests/trials/test_fleet.py",
     "docs/guides/worker-socket.md": "tests/trials/test_worker_socket.py",
     "docs/guides/scheduled-jobs.md": "tests/trials/test_scheduled_jobs.py",

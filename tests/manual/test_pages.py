@@ -46,7 +46,7 @@ FOREIGN_NAMES = {
     *("bin_t", "lib_t"),
     *("CONN_HEALTH_CHECKS", "CONN_MAX_AGE", "pg_ctlcluster"),
     *("accept_redirects", "fq_codel"),
-    "autosave_interval",
+    *("autosave_interval", "no_root_squash", "pg_dropcluster"),
     *("oom_score_adj", "stop_grace_period", "NEFIA_IMAGE", "NEFIA_OOM_SCORE_ADJ"),
 }
 REMOVED_NAMES = {

@@ -240,6 +240,12 @@ DEBIAN = (
     trial("confined-jobs", "test_confined_jobs.py", CONTAINERS),
     trial("stops", "test_stops.py", CONTAINERS, sample="restart_of_nefia or after_a_cut"),
     trial(
+        "databases",
+        "databases",
+        (*CONTAINERS, *FREEZER, *HISTORY, debian("rsync")),
+        sample="shared and (switchover or a_cut)",
+    ),
+    trial(
         "programs",
         "programs",
         (*CONTAINERS, debian("curl")),

@@ -44,10 +44,11 @@ def collected(arguments):
 
 def selected(tests, command):
     """Return which of `tests` a command runs. Asking pytest for each stage would take minutes."""
-    paths = tuple(word for word in command if word.startswith("tests/"))
+    paths = "|".join(re.escape(word) for word in command if word.startswith("tests/"))
+    is_named = re.compile(rf"({paths})\b").match  # `data` does not name `databases`.
     [*_, keywords] = ["", *(word for option, word in pairwise(command) if option == "-k")]
     matches = Expression.compile(keywords or "test").evaluate
-    return {it for it in tests if it.startswith(paths) and matches(it.lower().__contains__)}
+    return {it for it in tests if is_named(it) and matches(it.lower().__contains__)}
 
 
 @pytest.mark.parametrize("form", FORMS)

@@ -1,0 +1,1 @@
+"""Debian's databases, run by the manual, keep what they have acknowledged."""
