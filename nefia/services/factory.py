@@ -105,7 +105,7 @@ class ServiceFactory:
         self._own = own if node.may_lead else ()
         self._data = DataKeeper(node, clock, disk or Disk(clock))
         self._data.configure(self._configs)
-        self.acceptance = Acceptance(node, self._data)
+        self.acceptance = Acceptance(node, clock, self._data)
         self._health = Health(
             node.node_id, clock, hold, node.failovers.note_outage, self._data, versions
         )

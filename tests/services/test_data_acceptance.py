@@ -11,13 +11,13 @@ from attrs import evolve
 
 from nefia.api.remarks.causes import FailedCheck
 from nefia.base.clock import TrioNodeClock
-from nefia.base.errors import NoLeader, PeerUnreachable, Permission
+from nefia.base.errors import NoLeader, NotMember, PeerUnreachable, Permission
 from nefia.config.data_places import Place, layout_of, places_by_service
 from nefia.net.call import UnknownCall
 from nefia.raft.timing import first_of_next_epoch
 from nefia.services.data.acceptance import Acceptance
 from nefia.services.data.keeper import CHECK, SWITCHOVER_SECONDS, DataKeeper
-from nefia.services.data.other_copies import INSPECT
+from nefia.services.data.other_copies import INSPECT, LOOK
 from nefia.state.cluster.data import USES, all_records, uses_of, void_after_recovery
 from nefia.state.cluster.placement import STOPPED
 from nefia.state.commands import Remember
@@ -68,7 +68,7 @@ class Node:
         self.keeper = DataKeeper(self, TrioNodeClock(), self.disk)
         self._site = site
         self._handlers = {}
-        self.acceptance = Acceptance(self, self.keeper)
+        self.acceptance = Acceptance(self, TrioNodeClock(), self.keeper)
 
     @property
     def leads(self):
@@ -101,6 +101,7 @@ class Node:
 
     async def _until(self, condition, seconds):
         await trio.lowlevel.checkpoint()
+        return condition()
 
 
 class Site:
@@ -241,6 +242,39 @@ class TestTheFirstAccept:
     async def test_an_absent_node_may_have_some(self, site):
         site.down.add("n3")
         assert f"n3 may have data in {ROWS}" in await refusal(site.n1.accept(ROWS))
+
+    @pytest.mark.parametrize("content", [(), (1,)])
+    async def test_it_waits_for_a_node_that_has_only_just_joined(self, site, content):
+        look = site.n3._handlers[LOOK.number]
+        has_log_at = trio.current_time() + 3
+
+        async def look_once_it_has_the_log(peer, request):
+            if trio.current_time() < has_log_at:
+                raise NotMember(f"{peer} is not a member of this cluster")
+            return await look(peer, request)
+
+        site.n3._handlers[LOOK.number] = look_once_it_has_the_log
+        site.n3.disk.at(ROWS).content = content
+        if content:
+            assert "n3 has other files" in await refusal(site.n1.accept(ROWS))
+        else:
+            await site.n1.accept(ROWS)
+            assert site.holders() == {ROWS: "n1"}
+
+    async def test_a_node_that_never_gets_the_log_is_not_believed(self, site):
+        async def refuse(peer, request):
+            raise NotMember(f"{peer} is not a member of this cluster")
+
+        site.n3._handlers[LOOK.number] = refuse
+        said = await refusal(site.n1.accept(ROWS))
+        assert "n3 may have data" in said
+        assert "not a member" not in said
+
+    async def test_a_node_that_does_not_know_the_members_yet_pins_nothing(self, site):
+        site.n1.disk.at(ROWS).content = (1,)
+        site.n3.configuration.ids = set()
+        await refusal(site.n3.accept(ROWS))
+        assert site.holders() == {}
 
     async def test_a_witness_is_not_asked(self, site):
         site.down.add("n3")

@@ -19,6 +19,7 @@ from attrs import frozen
 from nefia.api.history import DataAccepted
 from nefia.api.remarks.data import DataLeft
 from nefia.base.caller import caller_user, set_caller
+from nefia.base.clock import NodeClock
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NoLeader
 from nefia.base.text import listed, printable
 from nefia.config.data_places import Place, layout_of
@@ -93,11 +94,11 @@ RECORD = Call(
 class Acceptance:
     """Its methods raise NefiaError."""
 
-    def __init__(self, node: Node, keeper: DataKeeper) -> None:
+    def __init__(self, node: Node, clock: NodeClock, keeper: DataKeeper) -> None:
         self._node = node
         self._keeper = keeper
         self._disk = keeper.disk
-        self._other_copies = OtherCopies(node, keeper.disk)
+        self._other_copies = OtherCopies(node, clock, keeper.disk)
         node.calls.serve(COMPARE, self._compare)
         node.calls.serve(RECORD, self._record)
 

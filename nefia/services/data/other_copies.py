@@ -10,7 +10,8 @@ from collections.abc import Sequence
 
 from attrs import frozen
 
-from nefia.base.errors import NefiaError
+from nefia.base.clock import NodeClock, sleep
+from nefia.base.errors import NefiaError, NotMember, PeerUnreachable
 from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.base.text import format_second, format_size
 from nefia.config.data_places import Place
@@ -20,6 +21,7 @@ from nefia.services.data.directories import Extent
 from nefia.services.data.disk import DIGEST_SECONDS, Disk
 
 ASK_SECONDS = 15.0
+ASK_AGAIN_SECONDS = 0.25
 LATEST_SECOND = 2**37
 """A file may have any time, but a date ends with the year 9999."""
 
@@ -58,8 +60,9 @@ INSPECT = Call(
 
 
 class OtherCopies:
-    def __init__(self, node: Node, disk: Disk) -> None:
+    def __init__(self, node: Node, clock: NodeClock, disk: Disk) -> None:
         self._node = node
+        self._clock = clock
         self._disk = disk
         node.calls.serve(LOOK, self._look)
         node.calls.serve(INSPECT, self._inspect)
@@ -68,12 +71,13 @@ class OtherCopies:
         """Return a line on each server that may have other data, after one on this node's copy.
 
         The leader has to ask too: a switchover, as in an upgrade, may just have left the data.
+        Raises NotMember if this node cannot tell whom to ask.
         """
         lines = []
         with_files = []
-        for peer in self._other_servers():
+        for peer in await self._other_servers():
             try:
-                seen = await self._node.calls.ask(peer, LOOK, Look(place, token), ASK_SECONDS)
+                seen = await self._seen_by(peer, Look(place, token))
             except NefiaError as error:
                 lines.append(f"{peer} may have data in {place.path}: {error.message}")
             else:
@@ -93,11 +97,29 @@ class OtherCopies:
             return []
         return [f"{self._node.node_id} (this node) has {place.path}: {described}", *sorted(lines)]
 
-    def _other_servers(self) -> list[str]:
+    async def _other_servers(self) -> list[str]:
+        """A node that has only just joined learns the members from the log, which may be late."""
         node = self._node
+        if not await node.replica.until(
+            lambda: node.node_id in node.configuration.ids, ASK_SECONDS
+        ):
+            raise NotMember(
+                "this node's log does not show it as a member, so it cannot ask the other servers",
+                hint="if it has only just joined, try again once it has caught up",
+            )
         others = sorted(node.configuration.ids - {node.node_id})
         reports = {each: node.member_health.report_of(each) for each in others}
         return [each for each, report in reports.items() if not report or report.may_lead]
+
+    async def _seen_by(self, peer: str, look: Look) -> Seen:
+        """A peer that has only just joined takes this node for a stranger until it has the log."""
+        deadline = self._clock.now() + ASK_SECONDS
+        while self._clock.now() < deadline:
+            try:
+                return await self._node.calls.ask(peer, LOOK, look, ASK_SECONDS)
+            except NotMember:
+                await sleep(self._clock, ASK_AGAIN_SECONDS)
+        raise PeerUnreachable("it has yet to catch up with the cluster")
 
     async def _unequal(self, peers: Sequence[str], asked: Inspect) -> list[str]:
         """Return a line on each peer whose files are no verified copy. Raises NefiaError."""
