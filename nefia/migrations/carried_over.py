@@ -34,10 +34,11 @@ service may be older: the node's data is older than the record, or the record is
 
 def check_older_services(config: Config) -> Iterator[Finding]:
     record = read(config) if config.services else {}
+    # 0.10.0 has refused a renamed command without a key, but has let a renamed portal go on.
+    has_former_name = bool({*(record or ())} - {each.name for each in config.services})
     for number, service in enumerate(config.services):
-        if record is not None and service.name not in record:
-            continue
-        if isinstance(service, CommandConfig) and not service.has_data_key:
+        is_older = record is None or service.name in record
+        if is_older and isinstance(service, CommandConfig) and not service.has_data_key:
             yield Finding(
                 (f"services[{number}].data",),
                 f"is missing, and {service.name} may be from before 0.10.0, when a command could "
@@ -46,7 +47,7 @@ def check_older_services(config: Config) -> Iterator[Finding]:
                 "accept_local_data",
             )
         openid = service.openid if isinstance(service, PortalConfig) else None
-        if openid and openid.recheck == UNNAMED:
+        if (is_older or has_former_name) and openid and openid.recheck == UNNAMED:
             yield Finding(
                 (f"services[{number}].openid.recheck",),
                 f"is missing, and {service.name} may be from before 0.10.0, when that meant no "

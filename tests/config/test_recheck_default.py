@@ -60,7 +60,7 @@ def test_a_new_portal_rechecks_unless_it_opts_out(configure, keys, seconds):
     assert recheck_of(configure(**keys)) == seconds
 
 
-@pytest.mark.parametrize("record", [None, {"portal": ["*"]}])
+@pytest.mark.parametrize("record", [None, {"portal": ["*"]}, {"its-former-name": ["*"]}])
 @pytest.mark.parametrize(("named", "seconds"), [("1h", 3600), ("", None)])
 def test_an_older_block_is_refused_until_it_names_the_key(configure, record, named, seconds):
     upgrade(configure, record)
@@ -71,7 +71,7 @@ def test_an_older_block_is_refused_until_it_names_the_key(configure, record, nam
 
 
 def test_a_new_portal_on_an_older_cluster_has_the_default(configure):
-    upgrade(configure, {"shop": ["*"]})
+    upgrade(configure, {configure().services[0].name: ["*"]})
     assert recheck_of(configure()) == 3600
 
 
