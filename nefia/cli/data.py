@@ -19,7 +19,6 @@ lazy from nefia.config import ServiceConfig
 lazy from nefia.config.data_places import Place, layout_of, local_data_of, places_by_service
 lazy from nefia.config.kinds import kind_of
 lazy from nefia.config.schema.data import data_directory
-lazy from nefia.config.schema.service_base import SCRATCH
 lazy from nefia.services.data import directories
 
 ACCEPT_SECONDS = 24 * 3600.0
@@ -27,6 +26,9 @@ ACCEPT_SECONDS = 24 * 3600.0
 OF_SYSTEM = ("/usr", "/bin", "/sbin", "/lib", "/etc")
 """Programs and settings, which each machine has. A link to them, as in a virtual environment,
 leaves no data behind."""
+FLEETING = ("/tmp", "/dev", "/proc", "/run", "/var/log")
+"""A link to a socket or a log leaves no data behind either. Commands can also write to /var/cache
+and /var/tmp, but a database there would outlast a boot, and so seem safe."""
 
 
 @click.group(cls=Group)
@@ -160,7 +162,7 @@ def _require_no_link_out(
     new: Sequence[Place], services: Sequence[ServiceConfig], declared: Mapping[str, list[Place]]
 ) -> None:
     """Raise Conflict for a link whose target a move or a failover would leave behind."""
-    allowed = [*SCRATCH, *OF_SYSTEM, *(each.path for each in new)]
+    allowed = [*FLEETING, *OF_SYSTEM, *(each.path for each in new)]
     allowed += [each.path for its in declared.values() for each in its]
     allowed += [path for paths in local_data_of(services).values() for path in paths]
     allowed += [path for service in services for path in service.all_files]

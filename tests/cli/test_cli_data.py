@@ -167,9 +167,19 @@ def test_a_link_that_leaves_the_declared_directories_is_refused(machine, place, 
     assert machine.accept().exit_code == 0
 
 
+@pytest.mark.parametrize("directory", ["/var/cache/shop", "/var/tmp/shop"])
+def test_a_link_to_a_lasting_place_that_every_command_can_write_is_refused(machine, directory):
+    Path(machine.rows.path, "db").symlink_to(f"{directory}/db")
+    assert f"{directory}/db" in machine.accept().stderr
+    assert machine.records == {}
+
+    machine.declare(data=[machine.rows.path], accept_local_data=[directory])
+    assert machine.accept().exit_code == 0
+
+
 @pytest.mark.parametrize("target", ["rows-2", "../uploads", "/usr/bin/python3", "/run/db.sock"])
 def test_other_links_leave_no_data_behind(machine, monkeypatch, target):
-    monkeypatch.setattr("nefia.cli.data.SCRATCH", ("/run",))
+    monkeypatch.setattr("nefia.cli.data.FLEETING", ("/run",))
     Path(machine.rows.path, "link").symlink_to(target)
     assert machine.accept().exit_code == 0
 
