@@ -12,6 +12,7 @@ from pathlib import Path, PurePath
 from nefia.config.schema.service_base import SCRATCH, Declared
 from nefia.linux import landlock
 
+GUARD_UNIT = "nefia-guard.service"
 PROTECTED = ("/usr", "/boot", "/efi", "/home", "/root")
 """The guard's unit protects these. If another path is read-only, its mount is the cause."""
 POSTFIX_MAILDROP = "/var/spool/postfix/maildrop"
@@ -68,9 +69,8 @@ def require_writable(declared: Declared) -> None:
         is_read_only = os.statvfs(directory).f_flag & os.ST_RDONLY
         if is_read_only and is_protected(os.path.realpath(directory)):
             raise OSError(
-                f"its data in {directory} is read-only; move it to /var/lib or /srv, or on each "
-                f"node add {_opening(directory)} with systemctl edit nefia-guard, and restart that "
-                "unit"
+                f"its data in {directory} is read-only; move it to /var/lib or /srv, or "
+                + _how_to_open(directory, GUARD_UNIT)
             )
 
 
@@ -139,10 +139,7 @@ def hint(
         return clause
     closed = _refused_directory(output, directory, is_confined)
     if closed and is_closed(closed):
-        advice = (
-            f"; the likely cause is the sandbox of {unit}: on each node, add "
-            f"{_opening(closed)} with systemctl edit {unit}, and restart that unit"
-        )
+        advice = f"; the likely cause is the sandbox of {unit}: {_how_to_open(closed, unit)}"
         if directory and PurePath(closed).is_relative_to(directory):
             advice += (
                 "; if files: has that directory, write to /var/lib instead, since a push deletes "
@@ -158,6 +155,15 @@ def hint(
                 f"systemctl edit {unit}, or run the program as kind: systemd"
             )
     return f"; it ran in the sandbox of {unit}" if is_hook else ""
+
+
+def _how_to_open(path: str, unit: str) -> str:
+    """A restart of the guard alone would kill the services, and a database could not save."""
+    units = "nefia-guard nefia" if unit == GUARD_UNIT else unit.removesuffix(".service")
+    return (
+        f"on each node, add {_opening(path)} with systemctl edit {unit}, and run systemctl "
+        f"restart {units}"
+    )
 
 
 def _opening(path: str) -> str:

@@ -38,7 +38,7 @@ def test_data_that_the_unit_keeps_read_only_is_refused(monkeypatch, directory, f
     monkeypatch.setattr(os, "statvfs", lambda path: SimpleNamespace(f_flag=flags))
     places = declared(data=("/no/such/directory", directory))
     if is_refused:
-        with pytest.raises(OSError, match="add ReadWritePaths=-/usr with systemctl edit"):
+        with pytest.raises(OSError, match=r"ReadWritePaths=-/usr .* restart nefia-guard nefia"):
             sandbox.require_writable(places)
     else:
         sandbox.require_writable(places)

@@ -60,6 +60,15 @@ def test_the_sandbox_is_not_blamed_for_other_failures(output):
     assert sandbox.hint(output, UNIT, directory="/var/lib/app") == ""
 
 
+@pytest.mark.parametrize(
+    ("unit", "command"),
+    [(UNIT, "systemctl restart nefia-guard nefia"), ("nefia.service", "systemctl restart nefia")],
+)
+def test_the_advised_restart_is_a_switchover(unit, command):
+    """A restart of the guard alone would kill the leader's databases."""
+    assert sandbox.hint("cannot create /usr/a/b: Read-only file system", unit).endswith(command)
+
+
 def test_any_failed_hook_is_told_where_it_ran():
     output = "cannot attach the disk"
     assert sandbox.hint(output, UNIT, is_hook=True) == f"; it ran in the sandbox of {UNIT}"
