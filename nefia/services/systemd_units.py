@@ -202,8 +202,10 @@ class Units:
         configured: Callable[[], set[str]],
         started: Callable[[], set[str]],
         workers: Callable[[], Mapping[str, int]] = dict,
+        services: Callable[[], Sequence[ServiceBase]] = tuple,
     ) -> None:
         self._workers = workers
+        self._services = services
         self._state_dir = state_dir
         self._configured = configured
         self._started = started
@@ -307,7 +309,7 @@ class Units:
             return
         workers = (unit for unit in listed if unit in self._workers())
         behind_shell = [unit for unit in workers if worker_units.has_shell_as_main(listed[unit])]
-        faults = await unit_review.faults(listed, show)
+        faults = await unit_review.faults(listed, show, self._services())
         self._mistakes = [*faults, *map(WorkerBehindShell, behind_shell)]
         self._reviewed = listed
         self._polls_since_review = 0
@@ -449,7 +451,7 @@ async def faults(services: Sequence[ServiceBase], clock: NodeClock) -> list[Mach
     """Return a fault for each unit that would do harm as a service."""
     units = [unit for each in services for unit in each.units]
     with suppress(ServiceFailed), clock.deadline_scope(clock.now() + ASK_SECONDS):
-        return await unit_review.faults(await _show_by_unit(units, *REVIEWED), show)
+        return await unit_review.faults(await _show_by_unit(units, *REVIEWED), show, services)
     return []  # This machine may not be the one that is to run them.
 
 

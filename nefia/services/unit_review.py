@@ -1,7 +1,7 @@
 """Finds the units that nefia can run, but not with the effect that the operator wants."""
 
 import re
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import TypeAlias
 
@@ -10,8 +10,10 @@ import trio
 from nefia.api.remarks import MachineFault
 from nefia.api.remarks.unfenced import IN_COMMAND_LINE, UnitLeavesFence
 from nefia.api.remarks.units import UnitHasTimer, UnitPartsUnlisted, UnitStartsTimer
+from nefia.config.schema.service_base import Declared, ServiceBase
 from nefia.config.units import STARTING_KEYS, Shown, words
 from nefia.config.validation.unfenced import left_by_handler, unit_faults
+from nefia.config.validation.unit_data import likely_directories
 
 MAX_DEPTH = 8
 """How far a chain of helpers is followed."""
@@ -29,8 +31,10 @@ Show: TypeAlias = Callable[..., Awaitable[list[Shown]]]
 """See `systemd_units.show`."""
 
 
-async def faults(listed: Mapping[str, Shown], show: Show) -> list[MachineFault]:
-    """Return the faults of the units that are services. Raises ServiceFailed."""
+async def faults(
+    listed: Mapping[str, Shown], show: Show, services: Sequence[ServiceBase] = ()
+) -> list[MachineFault]:
+    """Return the faults of the `listed` units, which the `services` run. Raises ServiceFailed."""
     found: list[MachineFault] = []
     for unit, shown in sorted(listed.items()):
         if timers := idle_timers(shown):
@@ -42,12 +46,33 @@ async def faults(listed: Mapping[str, Shown], show: Show) -> list[MachineFault]:
         parts = _parts_of(shown) | (helpers - own_timers)
         unlisted = await show(sorted(parts - listed.keys()), "Id", "LoadState")
         if installed := tuple(each["Id"] for each in unlisted if each["LoadState"] == "loaded"):
-            found.append(UnitPartsUnlisted(unit, installed))
+            declared = next((it.declared for it in services if unit in it.units), Declared())
+            keys = {part: await _data_keys_for(part, shown, declared) for part in installed}
+            found.append(UnitPartsUnlisted(unit, installed, keys))
         found += await trio.to_thread.run_sync(list, unit_faults(shown), abandon_on_cancel=True)
         for key in _HANDLERS:
             if fault := await _fault_of_handlers(shown, key, listed, show):
                 found.append(fault)
     return found
+
+
+async def _data_keys_for(part: str, unit: Shown, of_unit: Declared) -> dict[str, tuple[str, ...]]:
+    """Suggest the keys for a part's data, without which its entry would be refused.
+
+    If the part does the unit's work, the operator has said where that data is. A helper's own is
+    guessed, and goes into `data`: the services then stay on one node, even if the guess is wrong.
+    """
+    does_its_work = part in _parts_of(unit)
+    declared = {key: paths for key, paths in of_unit._asdict().items() if paths}
+    if does_its_work and declared:
+        return declared
+    suggested: dict[str, tuple[str, ...]] = {}
+    for path in await trio.to_thread.run_sync(likely_directories, part, abandon_on_cancel=True):
+        key = next((key for key, paths in declared.items() if path in paths), "data")
+        suggested[key] = (*suggested.get(key, ()), path)
+    if does_its_work and not suggested:
+        return {"accept_local_data": ()}  # The operator has said that it stores nothing.
+    return suggested
 
 
 def idle_timers(shown: Shown) -> tuple[str, ...]:

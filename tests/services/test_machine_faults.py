@@ -3,9 +3,12 @@
 import errno
 import json
 import os
+import re
+from collections import defaultdict
 
 import pytest
 from click.testing import CliRunner
+from ruamel.yaml import YAML
 
 from nefia.api.remarks import MachineFault, declared
 from nefia.api.remarks.fencing import WeakFencing
@@ -20,7 +23,7 @@ from nefia.linux import nftables
 from nefia.node.conditions.sources import Conditions
 from nefia.node.placement.member_health import Attachment
 from nefia.provisioning.push.requirements import new_obstacles
-from nefia.services import machine_faults
+from nefia.services import machine_faults, systemd_units, unit_review
 from nefia.services.virtual_ip import placement
 
 ADDRESS = {"name": "ip", "kind": "address", "address": "192.0.2.10/32", "interface": "lo"}
@@ -113,11 +116,59 @@ def test_status_has_a_fault_unless_the_file_accepts_it(ignored, level):
     "unit", ["db@main.service", r"vpn@a\x2db:1.service", "1.service", f"{'x' * 90}@-.service"]
 )
 def test_the_advised_service_is_valid(workdir, unit):
-    entry = UnitPartsUnlisted("db.service", (unit,)).advised().partition("in its place: ")[2]
+    fault = UnitPartsUnlisted("db.service", (unit,), {unit: {"data": ("/var/lib/a: 'b'",)}})
+    entry = re.search(r"\{.*\}", fault.advised())[0]
     path = workdir / "nefia.yaml"
     path.write_text(f"services:\n  - {entry}\n")
     [service] = load(path, state_dir=str(workdir), environ={}, is_root=os.geteuid() == 0).services
     assert service.unit == unit
+    assert service.data == ("/var/lib/a: 'b'",)
+
+
+WRAPPER = {"Type": "oneshot", "ExecStart": "{ path=/bin/true ; argv[]=/bin/true ; }"}
+SERVER = {"Type": "simple", "ExecStart": "{ path=/usr/bin/shop ; argv[]=/usr/bin/shop ; }"}
+LIKELY = "/var/lib/db"
+
+
+async def advice_on_a_part(loaded, monkeypatch, of_unit, keys, likely):
+    """db.service pulls in db-main.service, which is no service yet."""
+
+    async def show(names, *_):
+        own = {"Id": "db.service", "Wants": "db-main.service", **of_unit}
+        other = {"Id": "db-main.service", "LoadState": "loaded", "Type": "simple"}
+        return [defaultdict(str, own if name == "db.service" else other) for name in names]
+
+    monkeypatch.setattr(systemd_units, "show", show)
+    monkeypatch.setattr(unit_review, "likely_directories", lambda unit: likely)
+    service = {"name": "db", "kind": "systemd", "unit": "db.service", **keys}
+    [fault] = await systemd_units.faults(loaded(service).services, TrioNodeClock())
+    return service, fault.advised()
+
+
+@pytest.mark.parametrize(
+    ("of_unit", "keys", "likely", "pasted"),
+    [
+        (WRAPPER, {"shared_data": ["/srv/db"]}, [LIKELY], {"shared_data": ["/srv/db"]}),
+        (WRAPPER, {"accept_local_data": []}, [LIKELY], {"data": [LIKELY]}),
+        (WRAPPER, {"accept_local_data": []}, [], {"accept_local_data": []}),
+        (SERVER, {"shared_data": ["/srv/shop"]}, [LIKELY], {"data": [LIKELY]}),
+        (SERVER, {"shared_data": [LIKELY]}, [LIKELY], {"shared_data": [LIKELY]}),
+    ],
+)
+async def test_the_advised_service_says_where_its_data_is(
+    loaded, monkeypatch, of_unit, keys, likely, pasted
+):
+    service, advice = await advice_on_a_part(loaded, monkeypatch, of_unit, keys, likely)
+    entry = YAML(typ="safe").load(re.search(r"\{.*\}", advice)[0])
+    loaded(entry, service)
+    assert entry == {"name": "db-main", "kind": "systemd", "unit": "db-main.service"} | pasted
+    assert ("nefia data accept" in advice) == ("accept_local_data" not in pasted)
+
+
+async def test_no_helper_is_said_to_store_nothing(loaded, monkeypatch):
+    _, advice = await advice_on_a_part(loaded, monkeypatch, SERVER, {"accept_local_data": []}, [])
+    assert "[]" not in advice
+    assert "accept_local_data" in advice
 
 
 def test_a_virtual_ip_needs_one_link_unless_it_is_routed():

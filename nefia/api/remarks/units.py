@@ -1,5 +1,6 @@
 """The faults, warnings and notices about services that are systemd units."""
 
+import json
 import re
 import shlex
 
@@ -37,21 +38,32 @@ class UnitPartsUnlisted(MachineFault, tag="unit_parts_unlisted"):
     unit: Public[str]
     parts: Public[tuple[str, ...]]
     """The other units."""
+    data_keys: dict[str, dict[str, tuple[str, ...]]]
+    """The suggested keys for each other unit's data. They are empty if nothing hints at any."""
 
     says = "{unit} leaves its work to {parts}, which can start on any node and fail unnoticed"
 
     def advised(self) -> str:
-        entries = ", ".join(map(_entry_of, self.parts))
-        return (
-            f"add to services:, before {self.unit} or in its place, and with the key for its data "
-            f"(docs/guides/data.md): {entries}"
-        )
+        keys = {part: self.data_keys.get(part, {}) for part in self.parts}
+        entries = ", ".join(_entry_of(part, its) for part, its in keys.items())
+        advice = f"add to services:, before {self.unit} or in its place: {entries}"
+        if undeclared := [part for part, its in keys.items() if not its]:
+            advice += (
+                f". Give {', '.join(undeclared)} the key data, shared_data or accept_local_data "
+                "too (docs/guides/data.md)"
+            )
+        if any(its.get("data") or its.get("shared_data") for its in keys.values()):
+            advice += ". Check those directories, and run nefia data accept where the data is"
+        return advice
 
 
-def _entry_of(unit: str) -> str:
+def _entry_of(unit: str, data_keys: dict[str, tuple[str, ...]]) -> str:
     """Return the service that runs a unit, in YAML."""
     name = re.sub(r"[^a-z0-9]+", "-", unit.removesuffix(".service").lower())
-    return f"{{name: '{name[-MAX_NAME_CHARACTERS:].strip('-')}', kind: systemd, unit: '{unit}'}}"
+    name = name[-MAX_NAME_CHARACTERS:].strip("-")
+    keys = [f"name: '{name}'", "kind: systemd", f"unit: '{unit}'"]
+    keys += [f"{key}: {json.dumps(paths)}" for key, paths in data_keys.items()]
+    return f"{{{', '.join(keys)}}}"
 
 
 class UnitHasTimer(MachineFault, tag="unit_has_timer"):

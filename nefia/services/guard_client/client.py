@@ -124,6 +124,7 @@ class GuardClient:
             lambda: _units_of(self._configs),
             lambda: _units_of(self.started.values()),
             lambda: worker_units.stop_seconds([*self._configs, *self.started.values()]),
+            lambda: self._configs,
         )
         self._projects: ProjectKeeper | None = None
         self._reconfigured = trio.Event()

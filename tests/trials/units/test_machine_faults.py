@@ -115,8 +115,9 @@ def test_the_parts_of_a_unit_have_to_be_services_too(site):
         assert "postgresql.service leaves its work to postgresql@" in refusal
 
     part = re.search(r"\{name: .*?\}", refusal)[0]
-    assert "/var/lib/postgresql" in configure(site, part, DATABASE).type(PUSH, fails=True)
-    part = part.replace("}", ", accept_local_data: [/var/lib/postgresql]}")
+    assert ' data: ["/var/lib/postgresql"]' in part
+    configure(site, part, DATABASE).type("nefia config check")
+    part = part.replace(" data:", " accept_local_data:")  # The later tests share this cluster.
     configure(site, part, DATABASE).type(PUSH)
     leader = site.healthy()
     only_leader = [each is leader for each in site.machines]
