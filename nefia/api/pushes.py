@@ -1,6 +1,8 @@
 """The actions of `nefia config`. Those of a push need a signature that only it can make."""
 
-from msgspec import Struct
+from typing import Annotated
+
+from msgspec import Meta, Struct
 
 from nefia.api.action import Local, Params, Read, ReadResult
 from nefia.api.values import Name
@@ -64,7 +66,7 @@ class ConfigPush(SignedFiles, Local[Pushed]):
     fallback: str = ""
     """The signed digest of the rollback that follows if the version fails its trial. It has the
     same salt and user."""
-    fallback_to: int = 0
+    fallback_to: Annotated[int, Meta(ge=0, le=2**63 - 1)] = 0
     """The kept version whose files that rollback has."""
     stays_because: str = ""
     """Why there is no `fallback`."""
