@@ -43,7 +43,7 @@ class UnitNotStopped(Fault, tag="unit_not_stopped"):
         "volume busy, and end it. If you have undone the unit's work by hand, run `systemctl "
         "reset-failed UNIT` there."
     )
-    subject_fields = ("node", "unit")
+    subject_fields = ("unit",)
     unit: Public[str]
 
     says = "what {unit} has set up may still be on this node, since its stop fails and is repeated"
