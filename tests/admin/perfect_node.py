@@ -1,7 +1,7 @@
 """A fake node with ideal replication, and an in-process client of its admin API."""
 
 import json
-from collections.abc import AsyncGenerator, Collection
+from collections.abc import AsyncGenerator, Callable, Collection
 from contextlib import AbstractContextManager
 from types import SimpleNamespace
 from typing import Any, cast
@@ -68,6 +68,8 @@ class Node:
     node_id = "n1"
     lacks_snapshot = False
     feature_level = FEATURES
+    configuration = SimpleNamespace(ids=("n1", "n2", "n3"))
+    scheduler = SimpleNamespace(status=lambda service: None)
 
     @property
     def services(self) -> _Services:
@@ -139,7 +141,10 @@ class Node:
         self.asked.append(("add", node_id, address, options))
         return {"changed": True}
 
-    async def remove(self, node_id: str, **options: Any) -> dict[str, Any]:
+    async def remove(
+        self, node_id: str, *, judge: Callable[[], None], **options: Any
+    ) -> dict[str, Any]:
+        judge()
         self.asked.append(("remove", node_id, options))
         return {"changed": True}
 
@@ -157,7 +162,9 @@ class Node:
         self.forwarded.append((json.loads(msgspec.json.encode(request)), timeout_seconds))
         return {"forwarded": True}
 
-    async def wait(self, queue: str, hosts: tuple[str, ...], seconds: float) -> None:
+    async def wait(
+        self, queue: str, hosts: tuple[str, ...], seconds: float, in_order: bool = False
+    ) -> None:
         self.waits.append(seconds)
         with trio.move_on_after(seconds):
             await self.pushed.wait()

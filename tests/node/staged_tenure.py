@@ -161,6 +161,7 @@ class ServingNode(StagedNode):
             set_deadline=self.kills.append,
             **options,
         )
+        node.services = self.services
         self._nursery = nursery
         self._leadership = trio.CancelScope()
 
