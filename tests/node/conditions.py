@@ -15,6 +15,8 @@ from tests.node.cluster import Cluster, Process
 
 DECLARED = declared(Fault) | declared(StatusWarning) | declared(Notice)
 ALERTING = {code: kind for code, kind in DECLARED.items() if kind.alerts}
+WITHOUT_ALL_CLEAR = {"log_was_repaired", "stop_failed", "version_reverted"}
+"""These tell of something that has happened, so their end does not mean that it was repaired."""
 NOT_REPORTED = (*JUDGED_BY_LEADER, "no_leader")
 """No source can report these. The leader judges two, and no leader can record the third."""
 

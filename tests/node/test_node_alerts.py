@@ -20,7 +20,7 @@ from nefia.raft.timing import Options
 from nefia.state.records import TaskState
 from tests.alerts.simulated import CHAT, MAIL, MONITOR, Phone
 from tests.node.cluster import SETTINGS, Cluster
-from tests.node.conditions import ALERTING, reporting, rounds
+from tests.node.conditions import ALERTING, WITHOUT_ALL_CLEAR, reporting, rounds
 from tests.node.service_stubs import ServiceCluster
 
 slow = pytest.mark.release
@@ -125,7 +125,7 @@ async def test_every_condition_reaches_a_channel(
             await trio.sleep(22)
             ends = [each.partition(":")[0] for each in phone.titles()[1:]]
             end = "no longer seen" if condition.needs_traffic else "all clear"
-            has_end = condition.code() != "log_was_repaired"
+            has_end = condition.code() not in WITHOUT_ALL_CLEAR
             assert ends == [end] * has_end, condition.code()
 
 

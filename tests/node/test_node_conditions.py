@@ -28,6 +28,7 @@ from tests.node.conditions import (
     ALERTING,
     DECLARED,
     NOT_REPORTED,
+    WITHOUT_ALL_CLEAR,
     changes,
     example,
     reporting,
@@ -121,7 +122,7 @@ async def walk(cluster: Cluster, name: str, monkeypatch: pytest.MonkeyPatch) -> 
     expected = ALERTING.keys() - {*NOT_REPORTED}
     counts = Counter(each.split()[0] for each in told(cluster))
     assert {code for code in expected if counts[f"+{code}"] != 1} == set()
-    assert {code for code in expected if counts[f"-{code}"] != 1} == {"log_was_repaired"}
+    assert {code for code in expected if counts[f"-{code}"] != 1} == WITHOUT_ALL_CLEAR
     assert await listed(cluster, name) == []
     # A failed service and a repair have events from elsewhere.
     beginnings = [each for each in heard_by_reactor(cluster, start) if each != "condition_ended"]
