@@ -13,8 +13,6 @@ from msgspec.structs import replace
 
 from nefia.admin.client import new_request_id
 from nefia.api.action import Request
-from nefia.api.kv import KvDelete, KvPut
-from nefia.api.queue import QueuePush, QueuePushMany
 from nefia.base.errors import (
     Conflict,
     DiskFailed,
@@ -40,7 +38,8 @@ TRANSIENT = (*BETWEEN_LEADERS, OutcomeUnknown, NoDaemon, DiskFailed)
 DECISIVE = (Conflict, LeaseLost, NotFound, Internal)
 """The errors that are raised as they are, whatever an earlier attempt has done. The state looks up
 the request id before it refuses, and a bug must not pass for a failover."""
-_PUSHES = (QueuePush, QueuePushMany)
+_PUSH = "queue_push"
+"""The action's name. Importing its class would slow down each command that pushes nothing."""
 
 
 def is_temporary(error: NefiaError) -> bool:
@@ -79,7 +78,7 @@ class Attempts[R]:
 
     def waits_out(self, error: NefiaError) -> bool:
         """A producer that outruns its workers is slowed down, instead of being refused."""
-        if isinstance(self.request, _PUSHES) and is_temporary(error):
+        if self.request and self.request.action == _PUSH and is_temporary(error):
             return True
         return isinstance(error, self._transient)
 
@@ -181,7 +180,7 @@ class SlotAttempts[R](Attempts[R]):
         self._slot: WriterSlot | None = None
         self.request_in_slot = request
         """The request for a daemon that knows slots."""
-        if isinstance(request, (KvPut, KvDelete, *_PUSHES)) and not request_id:
+        if request.borrows_slot and not request_id:
             request_id = new_id or slots.new_name()
             self._slot = slot = slots.borrow()
             if slot.counter:
@@ -193,7 +192,7 @@ class SlotAttempts[R](Attempts[R]):
         """A daemon or a leader of 0.10.0 takes the slot of a push for an unknown parameter."""
         if self.request is None or self.request_in_slot is self.request:
             return False
-        if self.request.action != QueuePush.action or not isinstance(error, InvalidArgument):
+        if self.request.action != _PUSH or not isinstance(error, InvalidArgument):
             return False
         self.request_in_slot = self.request
         return True

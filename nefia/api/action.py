@@ -76,6 +76,8 @@ class Request[R](Params):
     """It opens sealed secrets, which the users of the admin socket may not read."""
     needs_cluster: ClassVar[bool] = False
     """It is refused if `cluster.enabled` is false."""
+    borrows_slot: ClassVar[bool] = False
+    """A client sends it in one of its idle slots, unless the caller has chosen a request id."""
 
     # The options as a handler reads them. The parser makes fields of those that the action takes.
     request_id: ClassVar[str] = ""

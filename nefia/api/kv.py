@@ -47,6 +47,7 @@ class KvPut(Change[KeyVersion]):
     """Store a value under a key."""
 
     action = "kv_put"
+    borrows_slot = True
     key: Key
     value: str
     """Any text of up to 64 KiB."""
@@ -71,6 +72,7 @@ class KvDelete(Change[KeyVersion]):
     """Delete a key. A missing key is `not_found`."""
 
     action = "kv_delete"
+    borrows_slot = True
     key: Key
     if_version: Counted | None = None
     """Fail with `conflict` unless the key has this version."""

@@ -376,6 +376,7 @@ class QueuePush(TaskParams, Change[Pushed]):
     """Add one task."""
 
     action = "queue_push"
+    borrows_slot = True
     period: PeriodParams | None = None
     """The period of a schedule for which this task is the run."""
     slot: PushSlot = ""
@@ -390,6 +391,7 @@ class QueuePushMany(Change[PushedMany]):
     """Add several tasks in one request."""
 
     action = "queue_push"
+    borrows_slot = True
     tasks: Annotated[tuple[TaskParams, ...], Meta(min_length=1)]
     """The tasks, in order."""
     period: PeriodParams | None = None
