@@ -11,7 +11,7 @@ import click
 from nefia.api.cluster import GetStatus
 from nefia.api.data import AcceptedDirectory, DataAccept, DataList, MarkedDirectory
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound, Permission
-from nefia.base.text import printable
+from nefia.base.text import without_controls
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import reading_state
 from nefia.cli.output import line, show_data, show_table
@@ -175,7 +175,7 @@ def _require_no_link_out(
         except OSError:
             continue  # `_mark` says why the directory cannot be used.
         if found:
-            link, target = map(printable, found)
+            link, target = map(without_controls, found)
             raise Conflict(
                 f"{link} leads to {target}, which is in no declared directory, so a failover or "
                 "a move would leave it behind",
