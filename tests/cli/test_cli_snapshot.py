@@ -392,7 +392,7 @@ class TestRestoring:
             ("cluster-b", [STAFF], [], (), []),
             ("cluster-b", [STAFF], [PHONE], (), [PHONE]),
             ("cluster-b", [PEER, STAFF], [], (), [PEER, STAFF]),
-            ("cluster-b", [PEER, STAFF], [CLOSED], (), [PEER, CLOSED]),
+            ("cluster-b", [PEER, STAFF], [CLOSED], (), [PEER, STAFF]),
             ("cluster-b", [PEER, STAFF], [], ("--without-vpn",), []),
             ("cluster-b", [PEER, STAFF], [PHONE], ("--without-vpn",), [PHONE]),
         ],

@@ -54,6 +54,7 @@ REMOVED_NAMES = {
         "access_group_copied",
         "access_group_pinned",
         "data_not_declared",
+        "same_owner",
         "recheck_undecided",
         "project_not_fenced",
         "compose_key_unsupported",
