@@ -166,7 +166,6 @@ MESSAGES = {
     "service_stopped": "A service has stopped.",
     "hooks_were_promoted": "These hooks were promoted at the last exit, and are demoted now.",
     "hooks_not_recorded": "Could not record which hooks are promoted; retrying.",
-    "older_services_not_recorded": "The services from before the upgrade could not be recorded.",
     "promoted_hooks_unknown": "It is unknown which hooks were promoted at the last exit.",
     "service_ended": "A service has ended without a planned stop.",
     "batch_ended": "A worker has exited with 0 after a batch of jobs, and is started again.",
