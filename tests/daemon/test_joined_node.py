@@ -104,7 +104,9 @@ async def test_the_only_member_with_the_ca_key_is_removed_only_if_confirmed():
     async with tls_cluster() as cluster:
         first = cluster.members[0]
         remove = (first.setup.config, "cluster", "remove-peer", first.id, "--forward")
-        assert "needs confirmation" in (await nefia(*remove)).stderr
+        refused = await nefia(*remove)
+        assert refused.stderr.startswith(f"error: loss_not_accepted: {first.id} ")
+        assert "--yes" in refused.stderr
         assert (await nefia(*remove, "--dry-run")).exit_code == 0
         assert first.id in first.node.configuration.ids
         assert (await nefia(*remove, "--yes")).exit_code == 0
