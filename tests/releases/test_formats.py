@@ -29,7 +29,8 @@ RELEASED_FORMATS = {
     **dict.fromkeys(("unused_names", "tunnel_dns", "device_lifetime"), 7),
     "key_value": 8,
     "slot": 9,
-    **dict.fromkeys(("task_retention", "spent_key", "trial"), 11),
+    **dict.fromkeys(("task_retention", "spent_key", "trial", "schedule"), 11),
+    **dict.fromkeys(("success_block", "redone_task", "host_order", "task_place"), 11),
 }
 
 
@@ -71,6 +72,7 @@ def request(peer):
         (records.Slot("s", 1, records.Request("id", b"", 0, records.KvOutcome(7))), 9),
         (records.Slot("s", 1, records.Request("id", b"", 0, records.LeasesOutcome(()))), 10),
         (records.Request("id", b"", 0, records.KvRefusal("not_found", "")), 8),
+        (records.Request("id", b"", 0, records.OvertakenOutcome(2, 1, None, (7,))), 11),
     ],
 )
 def test_a_value_that_the_previous_release_would_call_corrupt_raises_the_format(record, expected):
@@ -85,7 +87,8 @@ def test_a_value_that_the_previous_release_would_call_corrupt_raises_the_format(
 def test_a_request_record_holds_only_outcomes_whose_format_is_known():
     """A new outcome has to raise its snapshot's format: see `Request.level_of_values`."""
     tags = {outcome.__struct_config__.tag for outcome in get_args(records.Outcome)}
-    assert tags == {1, 2, 3, 4, 5, 6, 10, 12, 13, 20, 21, 105, records.Denial.__struct_config__.tag}
+    denial = records.Denial.__struct_config__.tag
+    assert tags == {1, 2, 3, 4, 5, 6, 10, 12, 13, 20, 21, 105, 112, denial}
     cache = RequestCache(())
     cache.remember("id", RevokeGrants(""), records.Denial("signed_out"), 0)
     assert "id" not in cache
