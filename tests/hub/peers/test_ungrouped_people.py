@@ -1,4 +1,4 @@
-"""Status names the people who get a tunnel's default although the portal maps claims to groups."""
+"""Status names the devices that get the default although the portal maps claims to groups."""
 
 import pytest
 from attrs import evolve
@@ -34,5 +34,6 @@ async def test_who_is_named(inner, monkeypatch, group, default, groups, is_named
     hub.store.driver.do(AddPeerByGrant(BOB.hash, phone, device_limit=1))
     async with hub.running():
         await hub.start()
-        said = [it.message for it in hub.tunnel.status().remarks if it.code.startswith("access_")]
-    assert [f"Bob ({BOB.person})" in each for each in said] == [True] * is_named
+        found = [it for it in hub.tunnel.status().remarks if it.code.startswith("access_")]
+    named = [(it.code, it.level, list(it.data["first"])) for it in found]
+    assert named == [("access_group_missing", "fault", ["phone"])] * is_named
