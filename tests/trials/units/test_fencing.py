@@ -34,7 +34,9 @@ from tests.trials.units.signs import Signs
 LIFETIME_SECONDS = 4.0
 """A virtual IP has a lifetime of 3 s, and the kernel may take another second to remove it."""
 NO_FENCE_UNIT = Patch(
-    SYSTEMD, "            _fence_unit(unit, keeps_loaded=config.is_worker),\n", ""
+    SYSTEMD,
+    "            _fence_unit(unit, keeps_loaded=config.is_worker, spares_toggle=is_oneshot),\n",
+    "",
 )
 
 
