@@ -28,6 +28,7 @@ GATE = (
     "guest:short",
     "units:short",
     "stops:short",
+    "databases:short",
     "programs:short",
     "upgrades-busy",
     # Trials on real daemons, and samples of the long checks.
