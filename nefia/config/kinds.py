@@ -116,12 +116,10 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
         case CommandConfig():
             return ConfigKind(
                 checks=(services.check_commands, schedules.check_keys, schedules.check_queues),
-                advice=services.advice_on_homes,
                 code_files=partial(services.code_files, service),
             )
         case HookConfig():
             return ConfigKind(
-                advice=services.advice_on_homes,
                 code_files=partial(services.code_files, service),
                 may_mount=True,
             )

@@ -14,7 +14,8 @@ from nefia.linux import landlock
 
 GUARD_UNIT = "nefia-guard.service"
 PROTECTED = ("/usr", "/boot", "/efi", "/home", "/root")
-"""The guard's unit protects these. If another path is read-only, its mount is the cause."""
+"""The guard's unit protects the first three, and an operator's ProtectHome= the others. If another
+path is read-only, its mount is the cause."""
 POSTFIX_MAILDROP = "/var/spool/postfix/maildrop"
 MAIL_SPOOLS = (POSTFIX_MAILDROP, "/var/spool/exim4")
 """A confined command can write there. Each machine delivers its own mail, also as a standby."""
@@ -39,15 +40,11 @@ _REFUSED_MOUNT = re.compile(
 )
 """The words of mount(8), and of its helpers for NFS and CIFS."""
 
-_IN_A_HOME = r"(?<![\w/])/(?:home|root)/"
 _OTHER_SIGNS = {
     r"Address family not supported": "limits the kinds of sockets (RestrictAddressFamilies=)",
     r"no new privileges": "allows no new privileges (NoNewPrivileges=)",
     r"Operation not permitted": (
         "limits what root may do (CapabilityBoundingSet=, SystemCallFilter= or DevicePolicy=)"
-    ),
-    rf"^(?=.*{_IN_A_HOME}).*([Nn]o such file|not found|[Pp]ermission denied)": (
-        "may hide /home and /root (ProtectHome=read-only shows them)"
     ),
     r"^(?=.*(?<![\w/])(/var)?/tmp/).*([Nn]o such file|not found)": (
         "has its own /tmp and /var/tmp (PrivateTmp=no shares them)"

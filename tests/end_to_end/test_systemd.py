@@ -199,9 +199,9 @@ def test_the_unit_fits_the_daemon(workdir: Path) -> None:
     assert unit["ProtectKernelTunables"] == "no"
 
 
-@pytest.mark.parametrize("name", ["nefia.service", "nefia-guard.service"])
-def test_a_unit_sees_an_environment_below_root_or_home(name: str) -> None:
-    assert settings(UNIT.with_name(name))["ProtectHome"] == "read-only"
+def test_the_daemon_sees_the_homes_and_a_service_can_write_there() -> None:
+    assert settings(UNIT)["ProtectHome"] == "read-only"
+    assert "ProtectHome" not in settings(UNIT.with_name("nefia-guard.service"))
 
 
 @pytest.mark.parametrize("name", ["nefia.service", "nefia-guard.service"])

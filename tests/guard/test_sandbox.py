@@ -37,8 +37,6 @@ def test_the_path_to_open_is_named(output, opened):
 @pytest.mark.parametrize(
     ("output", "setting"),
     [
-        ("starting\nsh: 1: /home/me/app: not found", "ProtectHome=read-only"),
-        ("Error: EACCES: permission denied, mkdir '/home/me/.npm'", "ProtectHome=read-only"),
         ("cannot run /tmp/app: [Errno 2] No such file or directory", "PrivateTmp=no"),
         ("mount: Operation not permitted", "CapabilityBoundingSet="),
     ],
@@ -50,7 +48,8 @@ def test_another_setting_is_named(output, setting):
 @pytest.mark.parametrize(
     "output",
     [
-        "sh: 1: /opt/home/app: not found",
+        "sh: 1: /home/me/app: not found",
+        "Error: EACCES: permission denied, mkdir '/home/me/.npm'",
         'open() "/var/log/nginx/error.log" failed (30: Read-only file system)',
         "sh: 1: cannot create /mnt/nas/state: Read-only file system",
         "sqlite3.OperationalError: unable to open database file",

@@ -15,7 +15,7 @@ from nefia.config.compose import engine
 from nefia.config.compose.builds import how_to_build
 from nefia.config.compose.project import Part, Project
 from nefia.config.schema.compose import ComposeConfig
-from nefia.config.validation.hidden_homes import HIDDEN_FROM_DAEMON
+from nefia.config.schema.service_base import HIDDEN_FROM_DAEMON
 
 PLUGIN_DIRECTORIES = ("/run/docker/plugins", "/etc/docker/plugins", "/usr/lib/docker/plugins")
 """Docker finds a plugin that it does not manage by a file there, when it first needs it."""

@@ -42,11 +42,10 @@ from nefia.config.files.sets import (
     rebased,
 )
 from nefia.config.files.stamps import remembered
-from nefia.config.schema.service_base import ServiceBase
+from nefia.config.schema.service_base import HIDDEN_FROM_DAEMON, ServiceBase
 from nefia.config.schema.systemd import DROP_IN_NAME
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import require_no_keys
-from nefia.config.validation.hidden_homes import HIDDEN_FROM_DAEMON
 
 MAX_DEPTH = 32
 _READING = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY

@@ -44,6 +44,8 @@ SET_BY_NEFIA = frozenset(
 """The variables that `env` cannot set."""
 SCRATCH = ("/tmp", "/var/tmp", "/dev", "/proc", "/run", "/var/log", "/var/cache")
 """A confined command can write here too, since nobody expects these to survive a failover."""
+HIDDEN_FROM_DAEMON = ("/tmp", "/var/tmp")
+"""Its unit has PrivateTmp=."""
 
 
 def _url(raw: Scalar) -> str:

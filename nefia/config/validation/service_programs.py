@@ -15,7 +15,6 @@ from nefia.base.secret_files import UnusableFile
 from nefia.config.environment import search_path, with_env_file
 from nefia.config.kinds import kind_of
 from nefia.config.schema.services import ServiceConfig
-from nefia.config.validation.hidden_homes import why_hidden
 from nefia.config.validation.programs import INTERPRETERS, SHELL, CommandLine
 
 NEEDED_TO_START = ("migrate", "before_start", "run", "on_promote", "ready", "check")
@@ -62,26 +61,19 @@ def _missing_for(
         return os.path.normpath(path) in arriving
 
     if directory and not (is_expected(directory) or os.path.isdir(directory)):
-        yield f"{directory}, the directory of {service.name}, {_absence_of(directory)}"
+        yield f"{directory}, the directory of {service.name}, does not exist"
         return
     for key, line in _needed_lines(service):
         search = search_path(service, key)
         needs = f"which {key} of {service.name} needs"
         if not (search.find(line[0]) or any(map(is_expected, search.candidates(line[0])))):
-            if "/" in line[0] and os.path.isfile(search.located(line[0])):
-                why = " without chmod +x"
-            else:
-                why = next(filter(None, map(why_hidden, search.candidates(line[0]))), "")
+            exists = "/" in line[0] and os.path.isfile(search.located(line[0]))
+            why = " without chmod +x" if exists else ""
             yield f"{line[0]}, {needs}, cannot be run{why}"
         elif script := _script_of(line):
             path = search.located(search.script(line[0], script))
             if not (is_expected(path) or os.path.exists(path)):
-                yield f"{path}, {needs}, {_absence_of(path)}"
-
-
-def _absence_of(path: str) -> str:
-    why = why_hidden(path)
-    return f"cannot be seen{why}" if why else "does not exist"
+                yield f"{path}, {needs}, does not exist"
 
 
 def _needed_lines(service: ServiceConfig) -> Iterator[tuple[str, CommandLine]]:

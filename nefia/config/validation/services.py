@@ -21,7 +21,6 @@ from nefia.config.scripts import code_of
 from nefia.config.validation import reactor
 from nefia.config.validation.findings import Finding, duplicates, services_of_kind
 from nefia.config.variables import unexpanded
-lazy from nefia.config.validation.hidden_homes import notes_on_homes
 
 QUEUE_WORKER_SIGNALS = ("TERM", "INT", "HUP")
 """The signals on which `nefia queue work` finishes its tasks."""
@@ -67,11 +66,6 @@ def check_commands(config: Config) -> Iterator[Finding]:
                 (f"services[{number}].stop_signal",),
                 "would kill nefia queue work in the middle of its tasks; leave it out",
             )
-
-
-def advice_on_homes(config: Config) -> Iterator[str]:
-    for service in config.services:
-        yield from notes_on_homes(service)
 
 
 def open_env_files(services: Iterable[ServiceBase]) -> Iterator[EnvFileWritable]:

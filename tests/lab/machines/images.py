@@ -53,9 +53,8 @@ def image_of_checkout(release: str, directory: Path, checkout: Path = ROOT) -> P
         shutil.copytree(checkout / "nefia", program, ignore=shutil.ignore_patterns("__pycache__"))
         run_in(root, f"{PREFIX}/bin/python -m compileall -q /{program.relative_to(root)}")
         for unit in (*checkout.glob("packaging/*.service"), *checkout.glob("packaging/*.socket")):
-            # packaging/debian/rules makes the same two changes.
+            # packaging/debian/rules makes the same change.
             text = unit.read_text().replace("/usr/local/bin/", "/usr/bin/")
-            text = text.replace("ProtectHome=read-only", "ProtectHome=yes")
             (root / "lib/systemd/system" / unit.name).write_text(text)
     return Path(f"{root.with_suffix('.above')}:{below}")
 

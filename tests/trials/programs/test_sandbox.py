@@ -10,7 +10,6 @@ from tests.trials.programs.image import VENV
 from tests.trials.programs.steps import Deployment, install, set_services
 from tests.waiting import at_leisure
 
-GUARD = "nefia-guard"
 IS_AT_HOME = "curl -s 127.0.0.1:8000 | grep 'at home'"
 
 
@@ -24,18 +23,6 @@ def error_of_push(site, services: str) -> str:
     machine = site.machines[0]
     set_services(machine, services)
     return machine.type(PUSH, fails=True)
-
-
-def edit_units(site, setting: str, *units: str) -> None:
-    """Do what `systemctl edit` and a restart do, on one machine after the other."""
-    for machine in site.machines:
-        for unit in units:
-            name = setting.partition("=")[0]
-            machine.write(
-                f"etc/systemd/system/{unit}.service.d/{name}.conf", f"[Service]\n{setting}\n"
-            )
-        machine.type(f"systemctl daemon-reload && systemctl restart {' '.join(units)}")
-        machine.wait_ready()
 
 
 WRITERS = {
@@ -63,12 +50,6 @@ def test_a_program_that_writes_beside_its_code(site, name):
 def test_a_program_in_a_home_directory(site):
     install(site, {"/home/ada/site/index.html": "at home"})
     services = command("home", "[python3, -m, http.server]", "/home/ada/site")
-    advice = "set ProtectHome=read-only with systemctl edit nefia and systemctl edit nefia-guard"
-    assert advice in error_of_push(site, services)
-    assert advice in site.machines[0].ok("config", "check")
-
-    edit_units(site, "ProtectHome=read-only", GUARD, "nefia")
-    assert advice not in site.machines[0].ok("config", "check")
     with Deployment(site, services, "home", works=lambda it: it.succeeds(IS_AT_HOME)):
         pass
 

@@ -76,21 +76,21 @@ def test_a_directory_of_another_user_is_mirrored(site: Site, hub: ManualHub):
 
 
 def test_a_build_that_the_daemon_cannot_see_is_deployed(site: Site, hub: ManualHub):
-    """Its sandbox hides /root."""
+    """Its sandbox hides /var/tmp."""
     leader, standby = machines = hub.form(PATIENT, count=2)
     for machine in machines:
         machine.write("etc/systemd/system/app.service", UNIT)
     append(standby, SERVICE)
-    deploy = f"cd /root && {PUSH} --file /srv/app/conf.d=dist"
-    standby.type("install -d -m 755 /root/dist && echo one > /root/dist/a")
+    deploy = f"cd /var/tmp && {PUSH} --file /srv/app/conf.d=dist"
+    standby.type("install -d -m 755 /var/tmp/dist && echo one > /var/tmp/dist/a")
     standby.type(deploy)
     assert (leader.root / "srv/app/conf.d/a").read_text() == "one\n"
     before = listing(leader)
 
-    standby.type("echo invalid > /root/dist/a")
+    standby.type("echo invalid > /var/tmp/dist/a")
     assert "a:invalid" in standby.type(deploy, fails=True)
     assert {*map(listing, machines)} == {before}
-    standby.type("echo two > /root/dist/a")
+    standby.type("echo two > /var/tmp/dist/a")
     standby.type(deploy)
     assert site.serving().run("cat", "/run/reloaded").stdout == "two\n"
     assert "Nothing to push" in standby.type(PUSH)

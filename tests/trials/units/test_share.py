@@ -34,3 +34,23 @@ def test_a_command_follows_its_share(disks, image, timeouts):
         assert machine.status()["services"][0]["state"] == "waiting"
         machine.type(mount_again)
         at_leisure(writes, "it writes again")
+
+
+def test_a_declared_directory_is_writable_with_no_further_step(disks, image, timeouts):
+    places = ("/mnt/nas/shop", "/home/shop/data", "/root/shop")
+    script = f"for each in {' '.join(places)} /home; do touch $each/written; done; sleep infinity"
+    shop = (
+        f"{{name: shop, kind: command, run: [sh, -c, '{script}'], "
+        f"shared_data: [{', '.join(places)}]}}"
+    )
+    with Site(disks, nspawn(image), count=1) as site:
+        [machine] = site.machines
+        machine.write(YAML, own_config(machine, timeouts))
+        form_cluster(machine)
+        machine.type(f"mkdir -p {' '.join(places)}")
+        configure(site, shop).type(f"nefia data accept && {PUSH}")
+
+        at_leisure(lambda: machine.succeeds("pidof sleep"), "it has tried each place")
+        for each in places:
+            machine.type(f"test -e {each}/written")
+        machine.type("test ! -e /home/written")
