@@ -419,7 +419,7 @@ class Claim[R](Change[R]):
     worker: Name
     """The name of the worker."""
     queue: str = ""
-    """The queue to claim from. Empty means any."""
+    """The queue to claim from. Empty means any but that of a service's `schedule`."""
     host: str = ""
     """Claim only tasks for this host. Empty means tasks for any host."""
     or_no_host: bool = False

@@ -2,11 +2,12 @@
 
 cronsim follows Debian's cron through summer time. A job with a fixed hour and minute runs once on
 both days: at the end of a skipped hour, and in the first of two repeated hours. A job with `*` in
-either field goes by the real hours.
+either field runs whenever the clock shows one of its times.
 """
 
+from collections import deque
 from collections.abc import Iterator
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from functools import cache
 from itertools import takewhile
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
@@ -72,11 +73,36 @@ class Timetable:
 
     def after(self, moment: int) -> Iterator[int]:
         """Yield the times that are later than `moment`, in order."""
-        for each in CronSim(self.cron, self._local(moment)):
-            # In the second of two repeated hours, cronsim still finds the times of the first.
-            if (seconds := int(each.timestamp())) > moment:
-                moment = seconds
-                yield seconds
+        minute, hour, *_ = self.cron.split()
+        has_star = minute.startswith("*") or hour.startswith("*")
+        for each in self._by_the_clock(moment) if has_star else self._fixed(moment):
+            if each > moment:  # Around a repeated hour, both searches begin too early.
+                moment = each
+                yield each
+
+    def _fixed(self, moment: int) -> Iterator[int]:
+        return (int(each.timestamp()) for each in CronSim(self.cron, self._local(moment)))
+
+    def _by_the_clock(self, moment: int) -> Iterator[int]:
+        """Yield each moment at which the clock shows one of the times.
+
+        cronsim is given no zone here. It steps by whole hours, and so would miss a run on Lord Howe
+        Island, whose clocks move by half an hour.
+        """
+        now = self._local(moment)
+        # If the clocks are about to go back, times that have passed come again.
+        set_back = self._local(moment + SHIFT_SECONDS) - timedelta(seconds=SHIFT_SECONDS)
+        repeats: deque[int] = deque()
+        for shown in CronSim(self.cron, min(now, set_back).replace(tzinfo=None)):
+            first = int(shown.replace(tzinfo=now.tzinfo, fold=0).timestamp())
+            second = int(shown.replace(tzinfo=now.tzinfo, fold=1).timestamp())
+            if second < first:  # That is how Python marks a time that the clocks skip.
+                continue
+            while repeats and repeats[0] < first:
+                yield repeats.popleft()
+            yield first
+            if second > first:
+                repeats.append(second)
 
     def between(self, after: int, until: int) -> Iterator[int]:
         return takewhile(lambda each: each <= until, self.after(after))

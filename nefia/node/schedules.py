@@ -24,10 +24,10 @@ from nefia.node.leader_services import LeaderServices
 from nefia.node.monitors.clock_skew import AGREED_SECONDS
 from nefia.node.monitors.dead_tasks import MAX_QUEUES
 from nefia.node.replication.replica import Replica
-from nefia.state.cluster.schedules import MISSED_MS
+from nefia.state.cluster.schedules import ENDING, MISSED_MS
 from nefia.state.commands import BeginSchedule, Command, EndSchedule, PushRun
 from nefia.state.limits import MAX_PERIOD_MS
-from nefia.state.records import Refusal, Schedule, Task
+from nefia.state.records import LEASED, Refusal, Schedule, Task
 
 LOOK_SECONDS = 1.0
 """The time of day can jump, so the leader looks again instead of sleeping until the next run."""
@@ -131,7 +131,9 @@ class Scheduler:
     async def _look(self) -> dict[str, str]:
         """Make the changes that are due. Return why each of the others is held up."""
         changes: dict[str, Command] = {
-            name: EndSchedule(name) for name in self._known if name not in self._jobs
+            name: EndSchedule(name)
+            for name in self._known
+            if name not in self._jobs and not self._awaits_last_run(name)
         }
         held_up = {}
         now = self._agreed_time()
@@ -145,6 +147,10 @@ class Scheduler:
             if isinstance(outcome, Refusal | NefiaError):
                 held_up[name] = outcome.message.removesuffix(".")
         return held_up
+
+    def _awaits_last_run(self, service: str) -> bool:
+        run = self._replica.applier.machine.last_run(service)
+        return self._known[service].timetable == ENDING and run is not None and run.state is LEASED
 
     # What operators see.
 

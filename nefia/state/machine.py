@@ -218,6 +218,8 @@ class Machine:
         """Connect the parts of the state, at the start and whenever some were replaced."""
         self._queue.removed = self._requests.task_removed
         self._queue.is_payload_remembered = self._requests.holds_payload
+        schedules = self.schedules
+        self._queue.reserved = lambda: schedules.records
         self.budget = Budget(
             limit, self._sessions, self._queue, self._requests, self.tunnels, self.kv
         )
@@ -835,7 +837,7 @@ class Machine:
         pending: leased tasks are expected to complete.
         """
         bucket = self._queue.index.bucket(queue, host)
-        if bucket.ready and (not in_order or self._queue.order.claimable(queue, host)):
+        if bucket.ready and self.ready(queue, host, in_order):
             return self.time_ms
         return timer_ms(bucket.delayed[0]) if bucket.delayed else None
 
@@ -867,7 +869,7 @@ class Machine:
         """Return how many tasks a claim with these filters ("": any) could take."""
         if in_order:
             return self._queue.order.claimable(queue, host)
-        return len(self._queue.index.bucket(queue, host).ready)
+        return sum(map(len, self._queue.ready(queue, host)))
 
     @property
     def never_had_peers(self) -> bool:

@@ -314,8 +314,8 @@ QUEUE_MUTANTS = (
     _schedule(
         "a repeated hour repeats its run",
         "nefia/base/timetable.py",
-        "(seconds := int(each.timestamp())) > moment:",
-        "seconds := int(each.timestamp()):",
+        "if each > moment:",
+        "if True:",
         SCHEDULE_TESTS,
     ),
 )

@@ -1,8 +1,12 @@
 """What the leader pushes for a schedule, and what the state makes of it."""
 
+from datetime import datetime
+from zoneinfo import ZoneInfo
+
 import pytest
 from attrs import evolve
 
+from nefia.api.queue import RUN_PAYLOAD, key_of_run
 from nefia.base.timetable import Timetable
 from nefia.node.cluster.from_backup import _carried_over
 from nefia.node.monitors.clock_skew import agreed_time
@@ -12,7 +16,7 @@ from nefia.state.machine import Machine
 from nefia.state.records import CANCELLED, DEAD, LEASED, Refusal
 from nefia.state.restore import steps
 from tests.node.schedules import NAME, Scheduled, at
-from tests.state.filling import LIMIT, fill, push
+from tests.state.filling import LIMIT, fill, push, reloaded
 
 HOUR = 3600
 DAY = 24 * HOUR
@@ -161,3 +165,79 @@ def test_a_flood_of_tasks_stops_no_run_and_a_run_without_room_stays_due(nightly)
     assert nightly.refused(next_change(nightly.job, nightly.record, nightly.now)) == "overloaded"
     nightly.do(c.SetStateLimit(2 * LIMIT))
     assert nightly.runs_at(FIRST + DAY + HOUR) == [FIRST + DAY]
+
+
+@pytest.mark.parametrize("claim", [c.ClaimTasksV4, c.ClaimOldestTasksV4])
+def test_a_worker_of_all_queues_takes_no_run(nightly, claim):
+    nightly.go_to(FIRST)
+    nightly.look()
+    nightly.machine = reloaded(nightly.machine)
+    assert nightly.machine.ready("", "") == 0
+    assert nightly.machine.next_ready_ms("", "") is None
+    for queue in ("mail", "video", "mail"):
+        nightly.do(push(b"1", queue=queue))
+
+    assert nightly.machine.ready("", "") == 3
+    taken = nightly.do(claim("w", queue="", host="", lease_ms=1000, limit=10)).tasks
+    assert sorted(task.queue for task in taken) == ["mail", "mail", "video"]
+    assert len(nightly.work()) == 1
+
+
+def test_the_interrupted_run_of_a_removed_schedule_goes_to_no_other_worker(nightly):
+    nightly.go_to(FIRST)
+    nightly.look()
+    nightly.claim(NAME)
+    nightly.do(c.EndSchedule(NAME))
+    nightly.go_to(FIRST + HOUR)
+    assert not nightly.claims("")
+    nightly.do(c.EndSchedule(NAME))
+    assert states(nightly) == [CANCELLED]
+    assert nightly.record is None
+
+
+def test_a_schedule_that_comes_back_during_its_run_begins_with_its_next_time():
+    job = Scheduled("* * * * *", NOON)
+    job.go_to(NOON + 60)
+    job.look()
+    job.claim(NAME)
+    job.do(c.EndSchedule(NAME))
+    assert isinstance(job.look(clock=NOON + 150), c.BeginSchedule)
+
+
+def test_another_task_is_not_taken_for_a_run(nightly):
+    refusal = nightly.do(push(b'"an invoice"', queue=NAME))
+    assert refusal.code == "conflict"
+    assert f"nefia service run {NAME}" in refusal.message
+    by_hand = c.NewTask(RUN_PAYLOAD, NAME, key=key_of_run(NAME, NOON + 1))
+    assert nightly.task(c.PushTasks((by_hand,))).queue == NAME
+
+
+@pytest.mark.parametrize(
+    ("zone", "change"),
+    [
+        ("Australia/Lord_Howe", "2027-04-03T15:00:00Z"),
+        ("Australia/Lord_Howe", "2027-10-02T15:30:00Z"),
+        ("Europe/Berlin", "2027-10-31T01:00:00Z"),
+        ("America/Santiago", "2027-04-04T03:00:00Z"),
+        ("Antarctica/Troll", "2027-10-31T01:00:00Z"),
+    ],
+)
+@pytest.mark.parametrize(
+    ("cron", "minutes", "hours"),
+    [
+        ("45 * * * *", [45], range(24)),
+        ("0 */2 * * *", [0], range(0, 24, 2)),
+        ("*/15 1,2,23 * * *", [0, 15, 30, 45], [1, 2, 23]),
+    ],
+)
+def test_a_job_with_a_star_runs_whenever_the_clock_shows_its_time(
+    zone, change, cron, minutes, hours
+):
+    quarters = range(at(change) - 4 * HOUR, at(change) + 4 * HOUR, 900)
+    clocks = {each: datetime.fromtimestamp(each, ZoneInfo(zone)) for each in quarters}
+    times = [each for each, it in clocks.items() if it.minute in minutes and it.hour in hours]
+    timetable = Timetable(cron, zone)
+    for moment in quarters:
+        assert [*timetable.between(moment, quarters[-1])] == [it for it in times if it > moment]
+        earlier = [it for it in times if it <= moment]
+        assert timetable.newest(quarters[0] - 1, moment) == max(earlier, default=None)

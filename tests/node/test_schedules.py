@@ -9,6 +9,8 @@ from nefia.api.remarks.tasks import JobMissed, ScheduleHeldUp
 from nefia.config.schema.services import CommandConfig
 from nefia.net.link import REFRESH_SECONDS
 from nefia.node.monitors.clock_skew import AgreedTime
+from nefia.state.commands import ClaimTasks
+from nefia.state.records import CANCELLED
 from tests.node.conditions import told
 from tests.node.schedules import at
 
@@ -115,3 +117,23 @@ async def test_a_leader_that_may_start_no_service_leaves_the_schedules_alone(sit
     configure(site, None)
     await trio.sleep(3)
     assert [*site.up["n1"].machine.schedules.records] == ["backup"]
+
+
+async def test_a_removed_schedule_is_forgotten_once_its_last_run_has_ended(site):
+    configure(site, "30 4 * * *")
+    await trio.sleep(100)
+    leader = site.up[site.leader]
+    [claimed] = await leader.node.replica.change_all(
+        [ClaimTasks("w", "backup", "", 60_000, limit=1)]
+    )
+    assert claimed.tasks
+    configure(site, None)
+    await trio.sleep(5)
+    index = leader.machine.applied_index
+    await trio.sleep(30)
+    assert leader.machine.applied_index < index + 10, "the leader asks again and again"
+    assert "backup" in leader.machine.schedules.records
+
+    await trio.sleep(60)
+    assert not leader.machine.schedules.records
+    assert leader.machine.last_run("backup").state is CANCELLED

@@ -28,7 +28,7 @@ QUARTER = 900
 LEASE_SECONDS = 30
 FIXED = "15 0,2,23 * * *"
 """The clocks change at 02:00 in Berlin, at midnight in Santiago, and by half an hour on Lord Howe
-Island. There the library lets an hourly job skip a run, as the guide says."""
+Island."""
 HOURLY = "45 * * * *"
 FIXED_HOURS = (0, 2, 23)
 
@@ -129,6 +129,7 @@ def live(year, times):
         (FIXED, "Europe/Berlin", 1),
         pytest.param(FIXED, "America/Santiago", 2, marks=pytest.mark.release),
         pytest.param(FIXED, "Australia/Lord_Howe", 3, marks=pytest.mark.release),
+        pytest.param(HOURLY, "Australia/Lord_Howe", 6, marks=pytest.mark.release),
         pytest.param(HOURLY, "Europe/Berlin", 4, marks=pytest.mark.release),
         pytest.param(HOURLY, "America/Santiago", 5, marks=pytest.mark.release),
     ],

@@ -39,6 +39,8 @@ MISSED_MS = 3_600_000
 """For this long a missed run is reported, and further ones are added to its count."""
 LONG_AGO_MS = 3 * 3_600_000
 """A run that was pushed this much before its time is no run for that time."""
+ENDING = "ending"
+"""The `timetable` of a schedule that is removed, while its last run goes on."""
 
 
 class ScheduleTable(Table[str, Schedule]):
@@ -80,10 +82,16 @@ class ScheduleTable(Table[str, Schedule]):
         return outcome
 
     def end(self, queue: Queue, command: EndSchedule, now: int) -> Outcome:
-        """A run that has begun may finish, like the job of any worker that a push removes."""
-        if command.service in self.records:
-            self.remove(command.service)
-            _cancel_runs(queue, command.service, (PENDING,), now)
+        """A run that has begun may finish, like the job of any worker that a push removes.
+
+        The queue stays reserved meanwhile, or another worker could get that run's next attempt.
+        """
+        if known := self.records.get(command.service):
+            _cancel_runs(queue, known.service, (PENDING,), now)
+            if queue.stats(known.service).leased:
+                self.put(known.service, replace(known, timetable=ENDING))
+            else:
+                self.remove(known.service)
         return TimeOutcome()
 
     def void(self, restored: Queue, now: int) -> None:
@@ -95,7 +103,7 @@ class ScheduleTable(Table[str, Schedule]):
     def push_period(self, queue: Queue, command: PushPeriod, now: int) -> Outcome:
         """Refuse the push of a timer that a schedule has replaced: the job would run twice."""
         name = command.tasks[0].queue if command.tasks else ""
-        if name in self.records:
+        if name in self.records and self.records[name].timetable != ENDING:
             return Refusal(
                 "conflict",
                 f"The service {name} has a schedule, so nefia pushes its runs. Remove the timer "

@@ -93,7 +93,11 @@ def is_scheduled(task: Task) -> bool:
     """Tell by its key whether a task is from `queue push --period`. It may lack a `Period`."""
     if "@" not in task.key or task.queue.startswith(OWN_QUEUE_PREFIX):
         return False
-    return _PERIOD_IN_KEY.search(task.key) is not None
+    return names_a_period(task.key)
+
+
+def names_a_period(key: str) -> bool:
+    return _PERIOD_IN_KEY.search(key) is not None
 
 
 def schedule_of(task: Task) -> str:

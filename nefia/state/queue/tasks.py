@@ -24,6 +24,9 @@ the highest priority, and among those the oldest: the one with the smallest numb
 became ready. If a claim covers several queues, those with that priority are served in turn, so that
 a flooded queue starves no other. A `ClaimInOrder` takes a host's tasks one at a time (`order`).
 
+The queue of a service's `schedule` is *reserved* for its runs. It takes no other task, which the
+job would finish unread. A claim on all queues leaves it out, since that worker cannot do the job.
+
 A key names one task of its queue until `KEY_MEMORY_MS` after that task has finished. A push with a
 key in use returns the existing task unchanged. So a task with a key is kept at least that long,
 or else its key is (`keys`). If it is kept longer it loses its key, and it cannot be retried while
@@ -34,7 +37,7 @@ From feature level 11 on, a client's push is refused if its key stands for anoth
 """
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import lru_cache, partial
 from hashlib import blake2b
 from itertools import compress, count, islice
@@ -63,11 +66,14 @@ from nefia.state.queue.dead import DeadTasks, exit_code_of
 from nefia.state.queue.failed import FailedTasks, cut
 from nefia.state.queue.finished import FinishedTasks
 from nefia.state.queue.index import (
+    ANY,
     DELAYED,
     KEY_MEMORY_MS,
     READY,
+    ReadyTasks,
     TaskIndex,
     is_scheduled,
+    names_a_period,
     next_to_claim,
     oldest_to_claim,
     timer_ms,
@@ -196,6 +202,18 @@ def _stand_in(number: int, new: NewTask, state: TaskState, now: int) -> Task:
     return _finished(task, state, now, result=b"", error=NOT_KEPT) if task.is_finished else task
 
 
+def _refusal_unless_runs(tasks: Sequence[NewTask], reserved: Collection[str]) -> Refusal | None:
+    for new in tasks:
+        queue = new.queue or DEFAULT_QUEUE
+        if queue in reserved and not names_a_period(new.key):
+            return Refusal(
+                "conflict",
+                f"The service {queue} has a schedule, so its queue holds only its runs. Push other "
+                f"tasks to another queue. To run the job now, use nefia service run {queue}.",
+            )
+    return None
+
+
 def _lease_refusal(task: Task, task_id: str, token: int, now: int) -> Refusal | None:
     if token != task.token or not task.lease_expires_ms:
         return Refusal(
@@ -261,6 +279,8 @@ class Queue:
         """Called with each task that is removed."""
         self.is_payload_remembered: Callable[[int], bool] = lambda number: False
         """Tells whether the stored answer to a request holds the payload of this task."""
+        self.reserved: Callable[[], Collection[str]] = lambda: ()
+        """Returns the queues of the services that have a schedule (`state.cluster.schedules`)."""
 
     def insert(self, tasks: Sequence[Task], periods: Sequence[Period] = ()) -> None:
         """Add restored tasks whose numbers are not in use."""
@@ -362,6 +382,8 @@ class Queue:
     def push(self, command: commands.PushTasks, now: int) -> Outcome:
         """Add all tasks or none. The caller must `flush` before anything but another push."""
         tasks = command.tasks
+        if (reserved := self.reserved()) and (no_run := _refusal_unless_runs(tasks, reserved)):
+            return no_run
         added_bytes = 0
         has_keys = False
         for new in tasks:
@@ -505,7 +527,7 @@ class Queue:
 
     def claim(self, command: commands.ClaimTasks, now: int) -> Outcome:
         """Lease ready tasks. It stops early if the answer gets too large, but not before one."""
-        among = [self.index.bucket(command.queue, host).ready for host in command.hosts]
+        among = [each for host in command.hosts for each in self.ready(command.queue, host)]
         worker = intern(command.worker)
         claimed: list[Task] = []
         claimed_bytes = 0
@@ -558,7 +580,17 @@ class Queue:
         return self.index.everything.count(LEASED)
 
     def has_ready(self, claim: commands.ClaimTasks) -> bool:
-        return any(self.index.bucket(claim.queue, host).ready for host in claim.hosts)
+        return any(each for host in claim.hosts for each in self.ready(claim.queue, host))
+
+    def ready(self, queue: str, host: str) -> list[ReadyTasks]:
+        """Return the tasks that a claim with these filters may take."""
+        bucket = self.index.bucket
+        ready = bucket(queue, host).ready
+        reserved = self.reserved()
+        if queue != ANY or not any(bucket(each, host).ready for each in reserved):
+            return [ready]
+        queues = dict.fromkeys(name for _, name in ready.order if name not in reserved)
+        return [bucket(each, host).ready for each in queues]
 
     def is_claimed_alone(self, task: Task) -> bool:
         """Tell whether a worker must hold no other task together with this one.
