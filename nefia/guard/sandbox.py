@@ -19,8 +19,10 @@ path is read-only, its mount is the cause."""
 POSTFIX_MAILDROP = "/var/spool/postfix/maildrop"
 MAIL_SPOOLS = (POSTFIX_MAILDROP, "/var/spool/exim4")
 """A confined command can write there. Each machine delivers its own mail, also as a standby."""
-_NO_MAIL = "/nefia: to send mail, add the service's user to the group postdrop on each node"
-"""Postfix quotes this as a directory that it cannot open."""
+NO_MAIL = {
+    "MAIL_CONFIG": "/nefia: to send mail, add the service's user to the group postdrop on each node"
+}
+"""Postfix quotes this value as a directory that it cannot open."""
 
 _PATH = r"[\w./@+${}-]{1,200}"
 """A path, in which the name of a variable may stand for its masked value."""
@@ -88,7 +90,7 @@ def mail_variables() -> dict[str, str]:
     Postfix's postdrop is setgid. Without that privilege, it tries for ever to create its file.
     """
     is_shut_out = os.path.isdir(POSTFIX_MAILDROP) and not os.access(POSTFIX_MAILDROP, os.W_OK)
-    return {"MAIL_CONFIG": _NO_MAIL} if is_shut_out and _gains_no_privileges() else {}
+    return NO_MAIL if is_shut_out and _gains_no_privileges() else {}
 
 
 def _gains_no_privileges() -> bool:

@@ -18,6 +18,7 @@ from nefia.cli.tasks.task_command import MAX_OUTPUT_BYTES, Secrets
 from nefia.config.schema.services import CommandConfig
 from nefia.guard.ipc import Start
 from nefia.guard.kinds.factory import plan_of
+from nefia.guard.sandbox import NO_MAIL
 from nefia.node.settings import script_digests
 from tests.cli.fake_daemon import TASK, FakeDaemon, run
 from tests.cli.jobs import HELD, command, task
@@ -68,6 +69,14 @@ def test_a_service_masks_all_of_its_env_and_a_shell_only_what_is_named(monkeypat
     in_service = environment | {"NEFIA_SERVICE_RUN": "1", "PYTHONUNBUFFERED": "1"}
     assert Secrets(in_service, ()).names == ["DSN"]
     assert Secrets(in_service, ()).mask(text) == ("/usr/local/bin ***", ("DSN",))
+
+
+def test_the_hint_that_nefia_has_given_postfix_stays_readable():
+    text = f"sendmail: fatal: open {NO_MAIL['MAIL_CONFIG']}/main.cf: No such file or directory"
+    in_service = {"NEFIA_SERVICE_RUN": "1"}
+    assert Secrets(in_service | NO_MAIL, ()).mask(text.encode()) == (text, ())
+    assert Secrets(in_service | NO_MAIL, ()).names == []
+    assert Secrets(in_service | {"MAIL_CONFIG": "hunter22"}, ()).names == ["MAIL_CONFIG"]
 
 
 def test_only_the_named_exit_codes_and_signals_fail_the_attempt():

@@ -41,6 +41,7 @@ from nefia.cli.tasks.ssh_command import NoConnection
 from nefia.cli.tasks.ssh_connections import Connection, Connections
 from nefia.guard.commands import environment_for
 from nefia.guard.processes import EXIT_NOT_RUN, MARK, OWN_VARIABLES
+from nefia.guard.sandbox import NO_MAIL
 from nefia.linux.syscalls import GroupDeathSignal
 
 MAX_OUTPUT_BYTES = 15 * 1024
@@ -109,6 +110,7 @@ def _masked_variables(environment: Mapping[str, str], named: Collection[str]) ->
     names = {*named, *filter(SECRET_NAME.search, environment)}
     if MARK in environment:
         inherited = {*environment_for(None), *OWN_VARIABLES, *_SET_BY_INTERPRETERS}
+        inherited |= {name for name, hint in NO_MAIL.items() if environment.get(name) == hint}
         names |= environment.keys() - inherited
     return sorted(names)
 
