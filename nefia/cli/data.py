@@ -190,7 +190,9 @@ def _mark(place: Place, token: str) -> None:
     except FileNotFoundError, NotADirectoryError:
         raise NotFound(
             f"there is no directory {place.path}",
-            hint="create or mount it, and give it to the service's user",
+            hint="look up where the program's own configuration keeps its data, and name that "
+            "directory in nefia.yaml. If it is this one, mount it. Create it, for the service's "
+            "user, only if the program has no data yet and is set to write there",
         ) from None
     except OSError as error:
         raise Permission(

@@ -203,3 +203,11 @@ def test_a_repeated_accept_postdates_the_token_that_0_10_0_has_made(machine):
     os.utime(token, (0, 0))
     assert machine.accept(machine.uploads.path).exit_code == 0
     assert token.stat().st_mtime > token.stat().st_ctime
+
+
+def test_a_directory_that_is_not_there_may_be_the_wrong_one(machine):
+    os.rmdir(machine.rows.path)
+    refusal = machine.accept().stderr
+    assert "not_found" in refusal
+    assert machine.rows.path in refusal
+    assert "nefia.yaml" in refusal
