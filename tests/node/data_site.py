@@ -61,6 +61,7 @@ class Directories:
         self.local = defaultdict(Directory)
         self.share = share
         self.is_mounted = True
+        self.absent = set()
         self.mounts = 1
         self.hangs = False
 
@@ -78,6 +79,9 @@ class Directories:
         if self.hangs:
             raise Permission("its file system has not answered within 5 s")
         return (place.is_shared, token) in self.at(place.path).tokens
+
+    async def is_absent(self, path):
+        return path in self.absent
 
     async def identity_of(self, place):
         return self.at(place.path), self.mounts if place.is_shared else 0

@@ -376,11 +376,28 @@ async def test_snapshot_restore_keeps_the_record(pinned):
 async def test_a_node_without_the_share_is_a_fault_and_is_passed_over(shared):
     shared.machines["n2"].is_mounted = False
     await trio.sleep(5)
-    assert "is not the directory" in await refusal(shared.ask("n1", "transfer_leader", to="n2"))
     assert "node_unfit" in shared.codes("n2")
     assert "mount that one" in await refusal(shared.accept("n2", UPLOADS))
     shared.crash("n1")
     await holds(shared, {"files": "n3"})
+
+
+@pytest.mark.parametrize(("has_mount_point", "missing"), [(False, "no directory"), (True, "token")])
+async def test_a_switchover_to_a_node_without_the_share_works_right_after_its_remedy(
+    shared, has_mount_point, missing
+):
+    target = shared.machines["n2"]
+    target.is_mounted = False
+    target.absent = set() if has_mount_point else {UPLOADS}
+    await trio.sleep(5)
+    said = await refusal(shared.ask("n1", "transfer_leader", to="n2"))
+    assert UPLOADS in said
+    assert missing in said
+    assert "on n2, mount" in said
+
+    target.is_mounted = True
+    await shared.ask("n1", "transfer_leader", to="n2")
+    await holds(shared, {"files": "n2"}, seconds=0)
 
 
 async def test_a_share_that_has_just_gone_is_noticed_at_the_start(shared):

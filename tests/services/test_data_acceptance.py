@@ -16,7 +16,7 @@ from nefia.config.data_places import Place, layout_of, places_by_service
 from nefia.net.call import UnknownCall
 from nefia.raft.timing import first_of_next_epoch
 from nefia.services.data.acceptance import Acceptance
-from nefia.services.data.keeper import CHECK, SWITCHOVER_SECONDS, DataKeeper
+from nefia.services.data.keeper import SWITCHOVER_SECONDS, DataKeeper
 from nefia.services.data.other_copies import INSPECT, LOOK
 from nefia.state.cluster.data import USES, all_records, uses_of, void_after_recovery
 from nefia.state.cluster.placement import STOPPED
@@ -324,7 +324,7 @@ async def test_an_empty_directory_does_not_replace_the_accepted_one(pinned):
 
 
 async def test_another_node_tells_a_holder_without_its_data_from_one_that_is_down(pinned):
-    pinned.n1.failing = [FailedCheck(CHECK, "shop")]
+    pinned.n1.failing = [FailedCheck("data", "shop")]
     assert f"{ROWS} on n1 is not the directory" in await pinned.n2.keeper.examine("shop")
     pinned.down.add("n1")
     assert "waits for n1" in await pinned.n2.keeper.examine("shop")

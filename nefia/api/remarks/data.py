@@ -73,11 +73,18 @@ class DataMissing(DataFault, tag="data_missing"):
     path: str
     error: str = ""
     """Why it cannot be read. Empty if it only lacks the token."""
+    is_absent: Public[bool] = False
+    """That node has found no directory at this path."""
 
     def fact(self) -> str:
         if self.error:
             return f"{self.node} cannot read {self.path} for {self.service}: {self.error}"
-        return f"{self.path} on {self.node} is not the directory with the data of {self.service}"
+        if self.is_absent:
+            return f"{self.node} has no directory {self.path} for {self.service}"
+        return (
+            f"{self.path} on {self.node} is not the directory with the data of {self.service}, "
+            "since it lacks the token of nefia data accept"
+        )
 
     def advised(self) -> str:
         if self.error:

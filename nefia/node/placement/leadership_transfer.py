@@ -26,6 +26,7 @@ from nefia.node.history import EventRecorder
 from nefia.node.job_wait import State, timeout_of
 from nefia.node.leader_services import LeaderServices, await_jobs, services_stopped
 from nefia.node.placement.findings import Findings
+from nefia.node.placement.member_health import DATA
 from nefia.node.replication.replica import Replica
 from nefia.node.switchover_lock import SwitchoverLock
 from nefia.raft.leader_preference import UNKNOWN, rank, successor_among
@@ -38,6 +39,8 @@ TRANSFER_SECONDS = 10.0
 LEAVING_SECONDS = 2.0
 """Replaces `TRANSFER_SECONDS` for a node that is shutting down."""
 POLL_SECONDS = 0.01
+MOUNT_SECONDS = 3.0
+"""A share that an operator has just mounted on the target shows in its report within this long."""
 
 
 def allowance(sync_seconds: float) -> float:
@@ -187,6 +190,9 @@ class LeadershipTransfer:
             raise NotMember(
                 f"{to} is not another voter of this cluster", hint="see nefia cluster members"
             )
+        with self.clock.deadline_scope(self.clock.now() + MOUNT_SECONDS):
+            while able and to and self._misses_data(to):
+                await sleep(self.clock, POLL_SECONDS)
         # A voter that reaches the current end of the log has a working disk. If that is committed
         # too, so has a majority, which `released` and the election need.
         enough = raft.log.last_index
@@ -225,10 +231,20 @@ class LeadershipTransfer:
         raft = self.replica.raft
         eligible = followers.eligible(raft, self.clock.now(), enough)
         if eligible and target not in eligible:
+            hint = "see nefia cluster members -o wide"
+            if self._misses_data(target):
+                hint = (
+                    f"on {target}, mount the share or the disk so that this path leads to the "
+                    "accepted directory, and run this again. A new directory will not do"
+                )
             raise CannotServe(
-                f"{target} could not run the services: {raft.eligibility[target].cause}",
-                hint="see nefia cluster members -o wide",
+                f"{target} could not run the services: {raft.eligibility[target].cause}", hint=hint
             )
+
+    def _misses_data(self, node_id: str) -> bool:
+        cause = self.replica.raft.eligibility.get(node_id, UNKNOWN).cause
+        failing = cause.failing if isinstance(cause, causes.ChecksFail) else ()
+        return any(each.check == DATA for each in failing)
 
     def _require_no_drift(self, target: str) -> None:
         raft = self.replica.raft

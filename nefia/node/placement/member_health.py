@@ -54,6 +54,8 @@ MAX_NETWORKS = 8
 MAX_FAILING = 8
 ROLE = "role"
 """The name of a `can_run` with `can_run_is_role`, among the failed checks."""
+DATA = "data"
+"""The name of the check for the token of a service's directory."""
 NOT_APPLYING = causes.ChecksFail("it does not apply its log", (FailedCheck("apply"),))
 
 

@@ -1,5 +1,6 @@
 """Reads the directories of the services' data in threads, since a share may hang."""
 
+import os
 from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
@@ -36,6 +37,9 @@ class Disk:
 
     async def has_mark(self, place: Place, token: str) -> bool:
         return await self._look(place.path, partial(directories.has_mark, place, token))
+
+    async def is_absent(self, path: str) -> bool:
+        return not await self._look(path, partial(os.path.isdir, path))
 
     async def identity_of(self, place: Place) -> int | None:
         return await self._look(place.path, partial(directories.identity_of, place))

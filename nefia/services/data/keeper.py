@@ -29,7 +29,7 @@ from nefia.config import ServiceConfig
 from nefia.config.data_places import Place, has_places, layout_of
 from nefia.config.kinds import kind_of
 from nefia.node.node import Node
-from nefia.node.placement.member_health import ROLE
+from nefia.node.placement.member_health import DATA, ROLE
 from nefia.services.checks.eligibility import Condition
 from nefia.services.data.disk import Disk
 from nefia.services.data.watch import DataWatch
@@ -44,7 +44,6 @@ from nefia.state.cluster.data import (
     uses_of,
 )
 
-CHECK = "data"
 CHECK_SECONDS = 1.0
 MISSING_CHECKS = 3
 """A share that fails this many checks in a row makes the node ineligible."""
@@ -170,7 +169,8 @@ class DataKeeper(DataSource):
             return DataElsewhere(name, record.holder)
         try:
             if not await self.disk.has_mark(place, record.token):
-                return DataMissing(name, node_id, place.path)
+                is_absent = await self.disk.is_absent(place.path)
+                return DataMissing(name, node_id, place.path, is_absent=is_absent)
         except NefiaError as error:
             return DataMissing(name, node_id, place.path, error.message)
         return None
@@ -178,7 +178,7 @@ class DataKeeper(DataSource):
     def _misses_data(self, holder: str, name: str) -> bool:
         health = self._node.member_health
         report = health.report_of(holder) if holder in health.connected() else None
-        return report is not None and FailedCheck(CHECK, name) in report.failing
+        return report is not None and FailedCheck(DATA, name) in report.failing
 
     async def why_lost(self, name: str) -> str:
         return await self._watches[name].why_lost() if name in self._watches else ""
@@ -255,7 +255,7 @@ class DataKeeper(DataSource):
         for each in services:
             if has_places(each):
                 ask = partial(self._why_missing, each.name, may_be_mounted=may_be_mounted)
-                yield Condition(CHECK, each.name, ask, CHECK_SECONDS, MISSING_CHECKS, successes=1)
+                yield Condition(DATA, each.name, ask, CHECK_SECONDS, MISSING_CHECKS, successes=1)
             may_be_mounted = may_be_mounted or kind_of(each).may_mount
 
     async def _why_no_holder(self, pinned: list[str]) -> str:
