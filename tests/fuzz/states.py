@@ -34,6 +34,7 @@ from nefia.state.records import (
     ClaimMapping,
     ClientSettings,
     DeviceLifetime,
+    Fallback,
     Grant,
     GrantKind,
     Identity,
@@ -115,10 +116,16 @@ NESTED = {
     "addition": (commands.AddTunnelPeerV4,),
     "change": get_args(commands.PeerChange),
 }
+OPTIONAL_PARTS = (
+    TunnelPeer | None,
+    Fallback | None,
+    commands.ClaimInSlot | commands.ClaimInOrder | None,
+)
 IDENTITIES = Identity("https://id", "7"), Identity.local("a"), Identity("", "\n")
 ONLY: dict[str, Sequence[Any]] = {
     **dict.fromkeys(("allowed_ips", "networks", "reserved", "reusable"), NETWORKS),
     **dict.fromkeys(("hash", "by"), ("0" * 64, "1" * 64, "")),
+    **dict.fromkeys(("services", "migrating"), ((), ("a",), ("a", "b"), ("\n",))),
     "client": CLIENTS,
     "vpn": (None, "keep", "fill"),
     "last_rights": (None, *(LastRights(1, "a", it, it, False, True, True) for it in IDENTITIES)),
@@ -160,7 +167,7 @@ class Choices:
         if name in ("steps", "changes", "reports"):
             kinds = get_args(get_args(kind)[0])
             return tuple([self.part(self.of(kinds)) for _ in range(self.of((2, 1, 3, 0)))])
-        if kind in (TunnelPeer | None, commands.ClaimInSlot | commands.ClaimInOrder | None):
+        if kind in OPTIONAL_PARTS:
             return self.part(self.of(get_args(kind)[:-1])) if self.happens() else None
         if name in NESTED:
             return self.part(self.of(NESTED[name]))
