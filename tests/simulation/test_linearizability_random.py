@@ -21,6 +21,7 @@ from nefia.admin.actions.session import SessionLifetimes
 from nefia.admin.parser import parse_request
 from nefia.admin.protocol import AdminRequest, encode_answer, encode_error
 from nefia.base.errors import NefiaError
+from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.node.node import Node
 from nefia.state.commands import Change, Command
 from nefia.state.machine import Machine
@@ -42,7 +43,8 @@ class SingleNode:
     """A single node. Each action takes effect at `now`, in seconds of cluster time."""
 
     now: float = 0.0
-    state: Machine = field(factory=lambda: at_level().machine)
+    state: Machine = field(factory=lambda: at_level(SAFE_DEFAULTS_LEVEL).machine)
+    feature_level = SAFE_DEFAULTS_LEVEL
     raft = SimpleNamespace(repair=SimpleNamespace(lacks_snapshot=False))
     calls = SimpleNamespace(serve_without_task=lambda call, handler: None)
 
