@@ -164,7 +164,7 @@ def test_commands_about_a_unit(unit):
 
 @pytest.mark.parametrize("unit", UNITS)
 def test_the_service_that_is_suggested_for_a_unit(unit, tmp_path):
-    entry = about_units._entry_of(unit).removesuffix("}") + ", data: [/var/lib/app]}"
+    entry = about_units._entry_of(unit, {"data": ("/var/lib/app",)})
     (tmp_path / "nefia.yaml").write_text(f"services:\n  - {entry}\n")
     config = load(tmp_path / "nefia.yaml", state_dir=str(tmp_path), environ={}, is_root=False)
     assert [each.units for each in config.services] == [(unit,)]
