@@ -248,8 +248,8 @@ def push_of(
 @click.option(
     "--force",
     is_flag=True,
-    help="Go on although files that may be data stay as they are, or deleted peers or tokens "
-    "come back. With --yes, also accept a version that is not verified.",
+    help="Go on although edits on a server are undone, or deleted peers or tokens come back. "
+    "With --yes, also accept a version that is not verified.",
 )
 @pass_setup
 def rollback(
@@ -587,7 +587,10 @@ def _require_reloadable(setup: Setup, config: Config) -> None:
 
 def _require_equal_files(checked: PushChecked) -> None:
     if paths := checked.unequal_files:
-        cure = "name it in the service's files:, or copy it yourself"
+        cure = (
+            "name it in the service's files:, or make it equal yourself. If it is meant to "
+            "differ, name its directory in accept_local_data"
+        )
         if images := [each for each in paths if each.startswith(IMAGE)]:
             paths = images
             cure = (

@@ -23,11 +23,10 @@ from nefia.base.system import module_command
 from nefia.base.text import listed, quoted
 from nefia.config.environment import with_env_file
 from nefia.config.files.changes import changes_of
-from nefia.config.files.data import DataRules
+from nefia.config.files.data import DataRules, data_in, refuse
 from nefia.config.files.places import failing_as, real_path
 from nefia.config.files.reading import Reader
 from nefia.config.files.sets import Entry, FileSet, is_within
-from nefia.config.files.sparing import refuse, spare
 from nefia.config.files.validator import run_in_view
 from nefia.config.loader import load
 from nefia.config.push.bundle import Bundle, pack
@@ -56,10 +55,8 @@ def staged_bundle(config: Config, sources: Mapping[str, str], *, force: bool) ->
     reader = Reader()
     # One listed path may lie within another, as an `env_file` does. Then the inner one comes last.
     sets = [_set_of(config, reader, path, sources[path]) for path in sorted(sources)]
-    rules = DataRules.of(config.services)
-    spared = spare(sets, rules)
-    refuse(spared.found)
-    changes = changes_of(config, spared.sets, (), rules)
+    refuse(data_in(sets, DataRules.of(config.services)))
+    changes = changes_of(config, sets, ())
     with tempfile.TemporaryDirectory() as directory:
         result = Path(directory, "result")
         job = Job(

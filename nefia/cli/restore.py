@@ -14,7 +14,7 @@ import shutil
 import socket
 import sys
 import time
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
@@ -56,7 +56,8 @@ from nefia.tls.keystore import write_file
 lazy from nefia.api.remarks.data import AFTER_RECOVERY
 lazy from nefia.config import Config, place_of_config
 lazy from nefia.config.data_places import has_places
-lazy from nefia.config.files.sets import FileSet
+lazy from nefia.config.files.data import DataRules, data_in
+lazy from nefia.config.files.sets import FileSet, is_within
 lazy from nefia.config.files.writing import check, install, overwritten
 lazy from nefia.config.kinds import portal_hosts
 lazy from nefia.config.loader import load_unchecked
@@ -508,11 +509,24 @@ def _install_sets(config: Config, sets: Sequence[FileSet], undo: ExitStack) -> N
     """Install the services' `files:`, after copying those that are replaced or deleted."""
     kept = directory_of(config) / DIRECTORY / REPLACED
     lost = overwritten(config, sets)
+    _require_no_loss_of_data(config, sets, lost)
     for path, content in lost.items():
         _write(kept / path.lstrip("/"), ArchivedFile(content, 0o600), undo, directories=0o700)
     install(config, sets)
     if lost:
         note(f"This machine's versions of {named(sorted(lost))} are kept below {kept}.")
+
+
+def _require_no_loss_of_data(config: Config, sets: Sequence[FileSet], lost: Iterable[str]) -> None:
+    """A backup may hold data among its `files:`. That comes back, but never over this machine's."""
+    here = [FileSet(each.service, each.paths, {}) for each in sets]
+    real = [os.path.realpath(path) for path in lost]
+    for data in data_in(here, DataRules.of(config.services)):
+        if any(is_within(path, data.path) for path in real):
+            raise Conflict(
+                f"the backup would overwrite data on this machine: {data.path} {data.why}",
+                hint="move it away, and run the command again",
+            )
 
 
 def _write(

@@ -16,14 +16,12 @@ from attrs import frozen
 
 from nefia.base.scripts import head_of
 from nefia.base.search_path import SearchPath
+from nefia.config.compared import is_of_distribution
 
 MAX_SCRIPTS = 32
 MAX_SCRIPT_BYTES = 256 * 1024
 MAX_WORDS = 2000
 """Only this many different words of one script are looked up."""
-OF_OPERATOR = re.compile(r"/usr/local/|/(?!(usr|bin|sbin|lib|proc|sys)/)")
-"""Matches the paths that the operator maintains. The distribution's scripts are not read, since
-they have many branches that never run."""
 
 _WORD = re.compile(r"""[^\s;&|()'"<>`=]+""")
 _SHELL = re.compile(r"(ba|da|z|k)?sh|source|\.")
@@ -121,9 +119,7 @@ def code_of(line: str, search: SearchPath) -> Iterator[str]:
     """Yield the paths of those of its scripts that should be equal on all servers. Blocks."""
     for script in scripts_of(line, search):
         is_sourced = script.is_shell and not script.content.startswith(b"#!")
-        # A sourced file often has a machine's own values, and an installer writes the other two.
-        is_installed = os.path.exists(Path(script.path).parent.parent / "pyvenv.cfg")
-        if not (is_sourced or is_installed or os.path.basename(script.path) == "nefia"):
+        if not is_sourced:  # Such a file often has a machine's own values.
             yield script.path
 
 
@@ -140,7 +136,8 @@ def _named_in(text: str, search: SearchPath, beside: str = "") -> Iterator[Scrip
 
 
 def _script_at(path: str, interpreter: str) -> Script | None:
-    if not OF_OPERATOR.match(path):
+    # The distribution's scripts have many branches that never run.
+    if not os.path.isabs(path) or is_of_distribution(path):
         return None
     head = head_of(Path(path), len(b"#!"))
     is_for_shell = bool(_SHELL.fullmatch(interpreter))

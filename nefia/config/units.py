@@ -138,7 +138,9 @@ def drop_ins_of(unit: str) -> list[str]:
 
 
 def files_of(unit: str) -> Iterator[str]:
-    """Yield a unit's file, drop-ins, environment files and scripts. Some may not exist. Blocks."""
+    """Yield a unit's file, drop-ins, environment files and scripts, and the files that its command
+    lines name, as in `influxd -config /etc/influxdb/influxdb.conf`. Some may not exist. Blocks.
+    """
     for shown in show_recent(unit, *_FILE_KEYS, *_EXEC_KEYS, "WorkingDirectory"):
         # These two are there even if systemd has yet to read them.
         yield str(DROP_INS / unit)
@@ -149,3 +151,5 @@ def files_of(unit: str) -> Iterator[str]:
         for key in _EXEC_KEYS:
             for line in command_lines(shown[key]):
                 yield from code_of(line, search_path(shown))
+                named = (word.rpartition("=")[2] for word in line.split()[1:])
+                yield from (it for it in named if os.path.isabs(it) and os.path.isfile(it))

@@ -17,6 +17,7 @@ from nefia.base.errors import Permission
 from nefia.base.memory import usable_bytes
 from nefia.base.secret_files import clean_pem
 from nefia.config import Config, PeerConfig, RaftConfig, ServiceConfig, units
+from nefia.config.compared import ELF, is_compared, is_of_distribution, real_paths
 from nefia.config.files.named import with_named_files
 from nefia.config.files.reading import digests as tree_digests
 from nefia.config.kinds import kind_of
@@ -24,10 +25,9 @@ from nefia.config.queue_worker import compared_stop_timeout, launcher_of_worker
 from nefia.config.schema.keys import values_of
 from nefia.config.schema.service_base import AUTO, RETRY
 from nefia.config.schema.top_level import SNAPSHOT_THRESHOLD
-from nefia.config.scripts import OF_OPERATOR
 from nefia.config.service_files import directory_of, files_in_keys, files_of, is_inside
 from nefia.config.tunnel.wg_quick import MAX_FILE_BYTES
-from nefia.config.validation.programs import CODE_KEYS, programs_run_by
+from nefia.config.validation.programs import CODE_KEYS, Argument, programs_run_by
 from nefia.raft.priority import DEFAULT_PRIORITY
 from nefia.raft.timing import Options
 from nefia.state.codec import FEATURES
@@ -45,10 +45,6 @@ IMAGE = "the image "
 MAX_LOG_BYTES = 64 * 1024 * 1024
 """The limit on the trailing log kept before a snapshot, and on the log after it unless the state is
 larger."""
-
-_COMPILED = b"\x7fELF"
-_OF_MACHINE = ("/run", "/var/lib")
-"""The places for what a unit reads, and what is meant to differ between the nodes."""
 
 
 class PathDigest(str):
@@ -214,8 +210,7 @@ def file_digests(config: Config) -> dict[str, str]:
     """Return a digest of each file of the services by its absolute path, of each container
     image, and of the `PIN`.
 
-    The distribution's programs and compiled binaries are not compared, because they differ during a
-    rolling upgrade. This blocks for as long as the disk stalls.
+    `config.compared` says which files are left out. This blocks for as long as the disk stalls.
     """
     files = (path for each in config.services for path in kind_of(each).script_files.values())
     scripts = {os.path.abspath(path): digest_of(_content(path)) for path in files}
@@ -228,8 +223,10 @@ def file_digests(config: Config) -> dict[str, str]:
         for path, digest in tree_digests(each.all_files, config.services).items()
     }
     code = {path: it for each in config.services for path, it in _code_digests(each).items()}
+    data = real_paths(place for each in config.services for place in each.declared.places)
+    named = {path: it for path, it in (code | scripts).items() if is_compared(path, data)}
     digests: dict[str, str] = {}
-    for path, text in (code | copied | scripts | trees).items():
+    for path, text in (named | copied | trees).items():
         digest = FileDigest(text)
         is_listed = any(Path(path).is_relative_to(tree) for tree in trees)
         digest.is_pushed = is_listed or (config.path is not None and is_inside(config, Path(path)))
@@ -257,12 +254,18 @@ def _copied_files(config: Config) -> list[Path]:
 
 
 def script_digests(service: ServiceConfig, keys: Container[str] | None = None) -> dict[str, str]:
-    """Return the part of `file_digests` for the scripts that these keys of one service run."""
-    programs = (each for each in programs_run_by(service) if keys is None or each.key in keys)
+    """Return a digest of each script that these keys of one service run."""
+    data = real_paths(service.declared.places)
     # Each installation's launcher names its own environment, so it differs between the nodes.
     launcher = launcher_of_worker(service)
-    found = (each.path() for each in programs if each.word != launcher)
-    paths = [each for each in found if each and OF_OPERATOR.match(each)]
+    paths = []
+    for program in programs_run_by(service):
+        path = program.path() or ""
+        is_wanted = (keys is None or program.key in keys) and program.word != launcher
+        if is_wanted and os.path.isabs(path) and not is_of_distribution(path):
+            may_be_output = isinstance(program.word, Argument) and not is_compared(path, data)
+            if not may_be_output:
+                paths.append(path)
     if directory := service.directory_for("run"):
         # A standby may not have the directory mounted. A file that only one side has is no drift.
         paths = [it for it in paths if os.path.exists(it) or not Path(it).is_relative_to(directory)]
@@ -271,7 +274,8 @@ def script_digests(service: ServiceConfig, keys: Container[str] | None = None) -
 
 def _code_digests(service: ServiceConfig) -> dict[str, str]:
     """Return the part of `file_digests` for the files that say what one service runs."""
-    paths = filter(_should_be_equal, kind_of(service).code_files())
+    # A missing directory may be on a volume that only the leader mounts.
+    paths = [it for it in kind_of(service).code_files() if Path(it).resolve().parent.is_dir()]
     found = {path: digest_of(_content(Path(path))) for path in paths}
     for unit in service.units:
         # A file that only one node has is no drift, but a further drop-in must be.
@@ -279,21 +283,13 @@ def _code_digests(service: ServiceConfig) -> dict[str, str]:
     return found | script_digests(service, CODE_KEYS)
 
 
-def _should_be_equal(path: str) -> bool:
-    """A missing directory may be on a volume that only the leader mounts."""
-    real = Path(os.path.realpath(path))
-    if any(map(real.is_relative_to, _OF_MACHINE)):
-        return False
-    return bool(OF_OPERATOR.match(str(real))) and real.parent.is_dir()
-
-
 def _content(path: Path) -> bytes | None:
     """Return the bytes to compare, or None if unreadable. All compiled binaries count as equal."""
     with suppress(OSError):  # The service that needs the file reports the error.
         if path.is_file():
             with path.open("rb") as file:
-                first = file.read(len(_COMPILED))
-                return first if first == _COMPILED else first + file.read(MAX_FILE_BYTES)
+                first = file.read(len(ELF))
+                return first if first == ELF else first + file.read(MAX_FILE_BYTES)
     return None
 
 

@@ -24,9 +24,9 @@ from nefia.base.text import (
     parse_address,
 )
 from nefia.config import Config
+from nefia.config.files.data import data_faults, refuse
 from nefia.config.files.reading import collect
 from nefia.config.files.sets import FileSet
-from nefia.config.files.sparing import data_faults, refuse
 from nefia.config.parsing.writer import shared_part
 from nefia.config.push.store import Version
 from nefia.config.service_files import (

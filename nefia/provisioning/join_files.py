@@ -12,9 +12,8 @@ from attrs import frozen
 from nefia.base.errors import InvalidConfiguration, Permission
 from nefia.config import Config
 from nefia.config.files import writing
-from nefia.config.files.data import DataRules
+from nefia.config.files.data import DataRules, data_in, refuse
 from nefia.config.files.sets import FileSet
-from nefia.config.files.sparing import refuse, spare
 from nefia.config.push import DIRECTORY
 from nefia.config.push.store import PushStore, Version
 from nefia.config.service_files import COPIED_MODE, File, directory_of
@@ -73,7 +72,7 @@ class JoinedFiles:
 
     def check(self, config: Config) -> None:
         """Raise NefiaError unless the sets can be installed, and pass their validators."""
-        refuse(spare(self.sets, DataRules.of(config.services)).found)
+        refuse(data_in(self.sets, DataRules.of(config.services)))
         writing.check(config, self.sets, self.files | self.replaced)
 
     def write(self, config: Config) -> Iterator[str]:

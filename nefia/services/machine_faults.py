@@ -19,7 +19,7 @@ from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import InvalidConfiguration
 from nefia.config import Config, kinds
 from nefia.config.confinement import unconfinable
-from nefia.config.files import sparing
+from nefia.config.files.data import data_faults
 from nefia.config.validation import check_scripts, hook_links, loopback_names, portal, unfenced
 from nefia.config.validation.public_addresses import public_names
 from nefia.config.validation.services import open_env_files
@@ -62,7 +62,7 @@ CHECKS: tuple[Callable[[Config], Iterable[Fault]], ...] = (
     loopback_names.faults,
     public_names,
     weak_fencing,
-    sparing.data_faults,
+    data_faults,
     of_services,
 )
 """Each may block. The units are checked apart from these, since systemd is asked asynchronously."""

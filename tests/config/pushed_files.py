@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from nefia.config import Config, load
+from nefia.config import Config, compared, load
 from nefia.config.files.reading import collect
 from nefia.config.files.sets import FileSet
 
@@ -66,6 +66,12 @@ class Pair:
         (self.source / "enabled").symlink_to("kept/c.cfg")
         (self.source / "kept").chmod(0o750)
         (self.source / "main.cfg").chmod(0o640)
+
+
+@pytest.fixture
+def code_in_tmp(monkeypatch):
+    """Let the files below `tmp_path` count as code, although a service may write to /tmp."""
+    monkeypatch.setattr(compared, "SCRATCH", [it for it in compared.SCRATCH if it != "/tmp"])
 
 
 @pytest.fixture

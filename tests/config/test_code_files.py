@@ -6,7 +6,10 @@ import pytest
 
 from nefia.config import units
 from nefia.node.settings import file_digests
+from tests.config.pushed_files import code_in_tmp  # noqa: F401
 from tests.config.what_runs import exec_line, loaded, script
+
+pytestmark = pytest.mark.usefixtures("code_in_tmp")
 
 
 def code(config):
@@ -27,11 +30,12 @@ def with_unit(tmp_path, monkeypatch):
         "DropInPaths": str(script(tmp_path / "a.service.d/old.conf", "")),
         "EnvironmentFiles": f"{tmp_path}/a.env (ignore_errors=yes)/run/a.env (ignore_errors=yes)",
         "ExecStartPre": exec_line(f"{script(tmp_path / 'migrate', tmp_path / 'inner')} --all"),
-        "ExecStart": exec_line("/usr/bin/python3 -u app.py"),
+        "ExecStart": exec_line(f"/usr/bin/python3 -u app.py --config={tmp_path}/app.conf"),
         "WorkingDirectory": str(tmp_path),
     }
     script(tmp_path / "app.py", "import shop", first_line="")
     script(tmp_path / "inner", "")
+    (tmp_path / "app.conf").touch()
     monkeypatch.setattr(units, "show", lambda *_: [defaultdict(str, shown)])
     return loaded(
         tmp_path, services=[{"name": "a", "kind": "systemd", "accept_local_data": [], "unit": "a"}]
@@ -48,6 +52,7 @@ def with_unit(tmp_path, monkeypatch):
         "migrate",
         "inner",
         "app.py",
+        "app.conf",
     ],
 )
 def test_each_file_of_a_unit_is_code(tmp_path, with_unit, name):

@@ -1,23 +1,22 @@
-"""Data among a service's `files:` is found, and no installation touches it."""
+"""Data among a service's `files:` is found, and every installation is refused for it."""
 
 import os
 import shutil
 import sqlite3
 import subprocess
-from contextlib import closing
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from random import Random
 
 import pytest
 from attrs import evolve
 
-from nefia.base.errors import InvalidConfiguration
+from nefia.base.errors import Conflict, InvalidConfiguration
+from nefia.cli.restore import _install_sets
 from nefia.config import Config
-from nefia.config.files.data import DataRules
+from nefia.config.files.data import DataRules, data_in, data_in_files
 from nefia.config.files.reading import collect, digests
-from nefia.config.files.sets import MAX_BYTES
-from nefia.config.files.sparing import data_in_files, spare
-from nefia.config.files.writing import install, overwritten
+from nefia.config.files.writing import install
 from nefia.config.push.bundle import pack
 from nefia.config.schema.compose import ComposeConfig
 from nefia.config.schema.systemd import SystemdConfig
@@ -55,11 +54,14 @@ class Shop:
             shutil.chown(self.path / name, USER)
 
     def roll_back(self, version) -> list[str]:
-        """Install a stored version as the writer does, and return the doubtful files."""
-        rules = DataRules.of(self.config.services)
-        spared = spare(version, rules)
-        install(self.config, spared.sets, rules=rules)
-        return [os.path.relpath(each, self.path) for each in spared.doubts]
+        """Install a stored version, unless there is data. Return the paths of that."""
+        found = data_in(version, DataRules.of(self.config.services))
+        if not found:
+            install(self.config, version)
+        return sorted(os.path.relpath(each.path, self.path) for each in found)
+
+    def restore(self, backup) -> None:
+        _install_sets(self.config, backup, ExitStack())
 
     def found(self) -> list[str]:
         return [os.path.relpath(it.path, self.path) for it in data_in_files(self.config.services)]
@@ -145,80 +147,40 @@ def test_a_projects_accepted_path_is_data(shop, files, accepted, found):
     assert shop.found() == found
 
 
-@pytest.mark.parametrize("user", [USER, None])
-def test_a_rollback_brings_the_code_back_and_keeps_orders_and_uploads(tmp_path, user):
-    shop = Shop(tmp_path, user)
-    shop.write("app.py", "one")
+@pytest.mark.parametrize("is_in_version", [True, False])
+def test_a_rollback_is_refused_for_data_on_either_side(shop, tmp_path, is_in_version):
+    clean = collect(shop.config)
     shop.write("media/a.jpg", "a")
     shop.order(2)
-    shop.write("db.sqlite3-wal", "")
-    if user:
-        shop.give_away("", "media", "db.sqlite3")
-    version = collect(shop.config)
-    (shop.path / "db.sqlite3-wal").unlink()
-    shop.write("app.py", "two")
-    shop.write("media/b.jpg", "b")
-    shop.order(3)
-
-    assert shop.roll_back(version) == []
-    assert shop.text("app.py") == "one"
-    assert shop.text("media/b.jpg") == "b"
-    assert not (shop.path / "db.sqlite3-wal").exists()
-    assert shop.order(0) == 5
-
-
-def test_data_may_be_larger_than_the_limit_of_a_push(shop):
-    version = collect(shop.config)
-    shop.write("media/film", "x" * (MAX_BYTES + 1))
     shop.give_away("media")
+    version = collect(shop.config) if is_in_version else clean
     shop.write("app.py", "two")
-    shop.roll_back(version)
-    assert shop.text("app.py") == "one"
-    assert (shop.path / "media/film").exists()
+    assert shop.roll_back(version) == ["db.sqlite3", "media"]
+
+    for name in ("db.sqlite3", "media"):
+        (shop.path / name).rename(tmp_path / name)
+    assert shop.roll_back(version) == (["db.sqlite3", "media"] if is_in_version else [])
+    assert shop.text("app.py") == ("two" if is_in_version else "one")
 
 
-def test_code_that_the_user_can_write_is_in_doubt_until_it_is_closed(shop):
-    shop.write("orders.json", "2")
-    shop.give_away("", "app.py", "orders.json")
-    version = collect(shop.config)
-    shop.write("app.py", "two", owner=USER)
-    shop.write("orders.json", "5", owner=USER)
-    assert shop.roll_back(version) == ["app.py", "orders.json"]
-    assert shop.text("app.py") == "two"
-
-    (shop.path / "app.py").chmod(0o444)
-    assert shop.roll_back(version) == ["orders.json"]
-    assert shop.text("app.py") == "one"
-    assert shop.text("orders.json") == "5"
-
-
-def test_a_rollback_does_not_undo_the_move_of_the_data(shop, tmp_path):
+def test_a_directory_of_data_is_not_searched(shop):
     shop.write("media/a.jpg", "a")
-    shop.order(2)
-    shop.give_away("", "app.py", "media", "db.sqlite3")
-    version = collect(shop.config)
-    (shop.path / "db.sqlite3").rename(tmp_path / "db.sqlite3")
-    (shop.path / "media").rename(tmp_path / "media")
-    (shop.path / "media").symlink_to(tmp_path / "media")
-    shutil.chown(shop.path, "root")
-    shop.write("app.py", "two")
-
-    assert shop.roll_back(version) == []
-    assert shop.text("app.py") == "one"
-    assert (shop.path / "media").is_symlink()
-    assert shop.found() == []
+    shop.order(1, "media/index")
+    shop.give_away("media")
+    assert shop.found() == ["media"]
 
 
 def test_a_restore_writes_a_database_only_where_there_is_none(shop):
     shop.order(2)
     backup = collect(shop.config)
     shop.order(3)
-    assert overwritten(shop.config, backup) == {}
-    install(shop.config, backup)
+    with pytest.raises(Conflict, match=r"db\.sqlite3 is an SQLite database"):
+        shop.restore(backup)
     assert shop.order(0) == 5
 
     shutil.rmtree(shop.path)
-    install(shop.config, backup)
+    for _ in range(2):  # A restore that was killed is repeated.
+        shop.restore(backup)
     assert shop.order(0) == 2
 
 
@@ -278,10 +240,11 @@ def test_no_version_touches_the_data_of_any_tree(shop, seed):
     shop.write("app.py", "two")
     data = grow(shop, random, shop.path)
 
-    shop.roll_back(version)
+    is_refused = bool(shop.roll_back(version))
     assert {path: path.read_bytes() for path in data} == data
-    assert shop.text("app.py") == "one"
-    install(shop.config, version)
+    assert shop.text("app.py") == ("two" if is_refused else "one")
+    with suppress(Conflict):
+        shop.restore(version)
     assert {path: path.read_bytes() for path in data} == data
 
 

@@ -9,9 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nefia.config.files import reading, stamps
-from nefia.config.files.data import SQLITE_HEADER
+from nefia.config.files.data import SQLITE_HEADER, data_in_files
 from nefia.config.files.sets import is_within, rebased
-from nefia.config.files.sparing import data_in_files
 from nefia.config.schema.services import CommandConfig
 
 
@@ -57,7 +56,7 @@ def test_a_tree_that_has_just_changed_is_read_again(app, readings, monkeypatch):
     look_at(app)
     readings.clear()
     look_at(app)
-    assert len(readings) == 2
+    assert len(readings) == 1
 
 
 def overwrite_with_the_same_size_and_mtime(file):

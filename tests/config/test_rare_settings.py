@@ -16,10 +16,9 @@ from attrs import evolve
 from nefia.base.errors import InvalidConfiguration
 from nefia.config import privacy, units
 from nefia.config.files import reading, stamps, view
-from nefia.config.files.data import DataFinder, DataRules
-from nefia.config.files.sets import Entry
+from nefia.config.files.data import DataRules
 from nefia.config.loader import load_unchecked
-from nefia.config.push import installation, uncopied
+from nefia.config.push import uncopied
 from nefia.config.push.bundle import Bundle
 from nefia.config.push.plan import PushPlan
 from nefia.config.push.replaced_keys import path_here
@@ -134,40 +133,6 @@ class TestDataAmongTheFiles:
         assert rules(user="a-user-of-another-machine").users == {}
         assert rules(user="nobody", group="shop").user_among({"group:shop"}) == "nobody"
 
-    def test_a_file_that_is_listed_by_name_is_code(self):
-        finder = DataFinder(rules(user="nobody"))
-        entry = Entry("file", b"", 0o644, "nobody", "root")
-        assert finder.judge(Path("/srv/app.py"), entry, is_top=True) is None
-        assert finder.mixed == {}
-
-    @pytest.mark.parametrize(("error", "is_data"), [(FileNotFoundError, True), (OSError, False)])
-    def test_a_file_that_has_just_gone_was_a_journal(self, monkeypatch, error, is_data):
-        def fail(*_, **__):
-            raise error
-
-        reader = reading.Reader(DataFinder(rules()))
-        with monkeypatch.context() as patch:
-            patch.setattr(os, "lstat", fail)
-            found = reader._is_data(-1, Path("/srv/shop.db-journal"), is_top=False)
-        assert found == is_data
-
-    @pytest.mark.parametrize("rollback_of", ["", "3"])
-    def test_a_node_that_catches_up_keeps_no_old_code_unnoticed(self, monkeypatch, rollback_of):
-        installed = []
-        plan = SimpleNamespace(writes=id, validate=id, data_rules=id, file_sets=())
-        spared = SimpleNamespace(doubts=["/srv/app/main.py"], found=["/srv/app can be written"])
-        monkeypatch.setattr(Bundle, "decode", lambda _: SimpleNamespace(rollback_of=rollback_of))
-        monkeypatch.setattr(PushPlan, "of", lambda *_: plan)
-        monkeypatch.setattr(installation, "spare", lambda *_: spared)
-        monkeypatch.setattr(installation, "_keep_overwritten", lambda *_: None)
-        store = SimpleNamespace(finish=int, installed=int, install=lambda *_: installed.append(4))
-        history = SimpleNamespace(store=store, add_pushed=id, prune=int)
-        try:
-            installation.install(None, history, SimpleNamespace(version=4, body=b""), b"", 0)
-        except InvalidConfiguration as error:
-            installed.append(error.message)
-        assert installed == [4 if rollback_of else "/srv/app can be written"]
-
 
 def test_a_project_whose_file_is_not_pushed_loses_no_override():
     section = {"name": "shop", "kind": "compose", "file": "/srv/shop/compose.yaml"}
@@ -204,8 +169,8 @@ def test_the_comparison_of_uncopied_files_is_bounded(tmp_path, monkeypatch):
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).touch()
     monkeypatch.setattr(uncopied, "MAX_DIRECTORIES", 2)
-    monkeypatch.setattr(uncopied._Places, "should_be_equal", lambda *_: True)
-    below = uncopied._Places(left_out=()).files_below(str(tmp_path))
+    monkeypatch.setattr(uncopied, "is_compared", lambda *_: True)
+    below = uncopied._files_below(str(tmp_path), ())
     assert [*map(os.path.basename, below)] == ["top.py", "first.py"]
 
 

@@ -6,16 +6,19 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
+from nefia.config import compared
 from nefia.config.kinds import kind_of
 from nefia.config.push import uncopied
 from nefia.config.push.plan import PushPlan
 from nefia.config.schema.services import CommandConfig, HookConfig
+from nefia.node.settings import file_digests, script_digests
+from tests.config.pushed_files import code_in_tmp, configure  # noqa: F401
 
 CODE = {"server.js": "one", "lib/cart.js": "one", "lib/tax.js": "one"}
 
 
 @pytest.fixture
-def app(tmp_path):
+def app(tmp_path, code_in_tmp):  # noqa: F811
     return tmp_path / "app"
 
 
@@ -51,37 +54,30 @@ def test_a_file_that_is_edited_on_one_server_counts_whatever_its_name(app, name,
     old = CODE | {name: "one"}
     assert differing(app, old, old, old) == []
     assert differing(app, old | {name: edited}, old, old) == [name]
+    assert differing(app, old | {name: edited}, old) == [name]
 
 
-def test_two_servers_judge_a_file_by_its_neighbours(app):
-    first = CODE | {"lib/cart.js": "two", "lib/app.log": "started at 9"}
-    second = CODE | {"lib/app.log": "started at 10"}
-    assert differing(app, first, second) == ["lib/cart.js"]
+def test_a_log_beside_the_code_counts_until_its_directory_is_declared(app):
+    servers = [CODE | {"logs/app.log": text} for text in ("started at 9", "started at 10", "")]
+    assert differing(app, *servers) == ["logs/app.log"]
+    assert differing(app, *servers, data=[f"{app}/logs"]) == []
+    assert differing(app, servers[0], CODE) == []
 
 
-def test_two_servers_count_a_module_that_is_alone_in_its_directory(app):
-    first = CODE | {"routes/pay.js": "one", "logs/app.log": "started at 9", "pid": "1"}
-    second = CODE | {"routes/pay.js": "two", "logs/app.log": "started at 10", "pid": "2"}
-    assert differing(app, first, second) == ["routes/pay.js"]
+@pytest.mark.parametrize("is_declared", [True, False])
+def test_an_executable_output_of_a_service_is_never_compared(app, monkeypatch, is_declared):
+    fill(app, {"out": "#!/bin/sh"})
+    run = ["true", f"{app}/out"]
+    config = configure(app.with_name("etc"), run=run, accept_local_data=[])
+    assert f"{app}/out" in file_digests(config)
 
-
-@pytest.mark.parametrize(
-    "logs", [("a", None, None), ("a", "b", None), ("a", "b", "c"), ("a", "", ""), ("a", "a", None)]
-)
-def test_what_the_service_writes_does_not_count(app, logs):
-    servers = [CODE if log is None else CODE | {"out.js": log} for log in logs]
-    assert differing(app, *servers) == []
-    assert differing(app, *servers, service=command("app", f"--log={app}/out.js")) == []
-
-
-def test_an_open_log_does_not_count_even_if_it_was_copied_with_the_code(app):
-    service = command(directory=str(app))
-    fill(app, CODE | {"app.log": "started"})
-    standby = digests(app, service)
-    with open(app / "app.log", "a") as log:
-        print("a request", file=log, flush=True)
-        leader = digests(app, service)
-    assert uncopied.differing([leader, standby, standby]) == []
+    if is_declared:
+        config = configure(app.with_name("etc"), run=run, accept_local_data=[app])
+    else:
+        monkeypatch.setattr(compared, "SCRATCH", [str(app)])
+    assert file_digests(config) == {}
+    assert script_digests(config.services[0]) == {}
+    assert digests(app, config.services[0], config.services[0].declared.places) == {}
 
 
 @pytest.mark.parametrize(
@@ -102,7 +98,7 @@ def test_installed_packages_data_and_compiled_programs_may_differ(app, name, beg
     new = old | {name: f"{beginning}two"}
     for service in command(directory=str(app)), command("sh", str(app / name)):
         if name != ".git/index" or service.directory:
-            assert differing(app, new, old, old, service=service, data=[app / "uploads"]) == []
+            assert differing(app, new, old, old, service=service, data=[f"{app}/uploads"]) == []
 
 
 @pytest.mark.parametrize("line", [("sh", "{}"), ("sh", "-c", "cd /; sh {} -v"), ("nice", "{}")])
@@ -121,7 +117,7 @@ def test_a_script_is_found_as_the_service_finds_it(app):
     assert differing(app, *servers, service=in_path) == ["importer"]
 
 
-def test_a_file_on_the_command_line_is_judged_by_the_rule(app):
+def test_a_file_on_the_command_line_counts(app):
     servers = [{"app.conf": version} for version in "abb"]
     service = command("app", f"--config={app}/app.conf")
     assert differing(app, *servers, service=service) == ["app.conf"]
@@ -135,6 +131,7 @@ def test_a_kind_names_further_files_and_directories(app, monkeypatch):
     old = CODE | {"a.conf": "one"}
     new = dict.fromkeys(old, "two") | {"lib/tax.js": "one"}
     assert differing(app, new, old, service=command()) == ["a.conf", "lib/cart.js"]
+    assert differing(app, new, old, service=command(), data=[f"{app}/lib"]) == ["a.conf"]
 
 
 def test_what_a_push_copies_is_not_compared(app):
@@ -154,6 +151,7 @@ def test_what_a_push_copies_is_not_compared(app):
         ("/usr/share/app/run", False),
         ("/bin/run", False),
         ("/run/app.pid", False),
+        ("/var/tmp/out", False),
         ("/var/lib/app/db", False),
         ("/var/log/app.log", False),
         ("/proc/cpuinfo", False),

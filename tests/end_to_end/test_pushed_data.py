@@ -3,7 +3,6 @@
 import json
 import shutil
 import sqlite3
-import subprocess
 from contextlib import closing
 
 import pytest
@@ -30,7 +29,7 @@ def level_of(machine):
 
 
 def status(machine):
-    return json.dumps(machine.call("status"))
+    return json.dumps(machine.ask("status"))
 
 
 def test_a_push_restarts_the_whole_program_in_order(workdir):
@@ -89,7 +88,7 @@ def test_data_among_the_files_stops_a_push_and_a_join_from_any_node(workdir):
 
 
 @pytest.mark.parametrize("owned", [(), ("", "media", "db.sqlite3"), ("**",)])
-def test_a_rollback_to_a_version_with_data_brings_back_only_the_code(workdir, owned):
+def test_a_rollback_to_a_version_with_data_is_refused(workdir, owned):
     """`owned` is what belongs to the service's user. Without any, the service is root's."""
     workdir.chmod(0o755)
     with machines(workdir, 2) as (_, (leader, standby)):
@@ -119,14 +118,27 @@ def test_a_rollback_to_a_version_with_data_brings_back_only_the_code(workdir, ow
         for each in (leader, standby):
             at_leisure(lambda it=each: level_of(it) >= SAFE_DEFAULTS_LEVEL, "all are upgraded")
 
-        if "**" in owned:
-            said = standby.refused("config", "rollback", "--yes")
-            assert f"node-1: {leader.seen}/shop/version" in said
-            for each in (leader, standby):
-                subprocess.run(["chmod", "-R", "a-w", each.disk / "shop/version"], check=True)
-        assert "db.sqlite3: stays as it is" in standby.ok("config", "rollback", "--yes")
+        assert "is an SQLite database" in standby.refused("config", "rollback", "--yes", "--force")
+        assert "version: changed" in standby.ok("config", "diff", "1", "2")
         assert orders(leader) == 5
         assert leader.tree("shop/media") == {"a.jpg": "a", "b.jpg": "b"}
-        for each in (leader, standby):
-            assert (each.disk / "shop/version").read_text() == "VERSION=1\n"
-        assert "serving 1" in standby.ok("service", "logs", "web").rpartition("serving 2")[2]
+
+
+def test_a_node_with_data_keeps_its_files_and_catches_up_once_that_is_moved(workdir):
+    with machines(workdir, 3) as (_, (leader, standby, late)):
+        leader.found([shop_of(leader)])
+        standby.join(leader)
+        late.join(leader)
+        late.stop()
+        orders(late, 5)
+        leader.write("shop/version", "VERSION=2\n")
+        leader.ok("config", "push", "--yes")
+
+        late.start()
+        at_leisure(lambda: "lacks version 1" in status(late), "it is behind")
+        at_leisure(lambda: "is an SQLite database" in status(late), "it says why")
+        assert orders(late) == 5
+        assert (late.disk / "shop/version").read_text() == "VERSION=1\n"
+
+        (late.disk / "shop/db.sqlite3").rename(late.disk / "db.sqlite3")
+        at_leisure(lambda: late.tree("shop")["version"] == "VERSION=2\n", "it has caught up")

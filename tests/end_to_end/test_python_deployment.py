@@ -1,6 +1,8 @@
 """Deploying a Python program by `nefia config push`, on nodes that have their own files."""
 
 import json
+import tempfile
+from pathlib import Path
 
 import pytest
 
@@ -11,6 +13,13 @@ from tests.waiting import at_leisure
 pytestmark = [pytest.mark.end_to_end, as_root, with_namespaces]
 
 PROGRAM = "import time, rows\ntime.sleep(1000)\n"
+
+
+@pytest.fixture
+def workdir():
+    """Nothing below /tmp is compared, since a service may write there."""
+    with tempfile.TemporaryDirectory(prefix="nefia-", dir="/opt") as name:
+        yield Path(name)
 
 
 def importer(machine, **keys):
@@ -47,10 +56,15 @@ def test_a_push_is_refused_for_a_program_that_differs_and_is_not_copied(workdir)
         first.write("src/rows.py", "VERSION = 2\n")
         in_directory = importer(second, directory=f"{first.seen}/src")
         first.config.write_text(json.dumps(first.settings() | {"services": [in_directory]}))
-        first.write("src/app.log", "started at 9")
-        second.write("src/app.log", "started at 10")
+        first.write("src/.env", "PASSWORD=new")
+        second.write("src/.env", "PASSWORD=old")
         said = first.refused("config", "push", "--dry-run")
-        assert f"versions of {first.seen}/src/rows.py, and a push" in said
+        assert f"{first.seen}/src/.env" in said
+        assert f"{first.seen}/src/rows.py" in said
+
+        declared = in_directory | {"accept_local_data": [f"{first.seen}/src"]}
+        first.config.write_text(json.dumps(first.settings() | {"services": [declared]}))
+        first.ok("config", "push", "--dry-run")
 
         first.write("src/importer.py", f"{PROGRAM}# the second version\n")
         listed = importer(second, files=[f"{first.seen}/src"])

@@ -12,6 +12,7 @@ from nefia.node.monitors.config_drift import ALL_DIGESTS, SALT_BYTES, DigestsWan
 from nefia.node.settings import KEY_NAME, Settings, config_digests, digest_of, file_digests
 from nefia.tls.keystore import OPERATOR_PIN, write_file
 from nefia.tls.operator_key import new_files
+from tests.config.pushed_files import code_in_tmp  # noqa: F401
 from tests.node.configurations import configure
 from tests.node.moving import run_on
 from tests.node.service_stubs import ServiceCluster
@@ -112,6 +113,7 @@ async def test_a_witness_knows_which_server_has_other_secrets(nodes, nursery, et
     ("place", "is_listed", "push_helps"),
     [("etc", False, True), ("bin", False, False), ("bin", True, True)],
 )
+@pytest.mark.usefixtures("code_in_tmp")
 async def test_a_push_is_advised_for_the_scripts_that_it_copies(
     three, etc, place, is_listed, push_helps
 ):

@@ -12,7 +12,7 @@ class DataInFiles(MachineFault, tag="data_in_files"):
     advice = "{cure}"
     remedy = (
         "List only code and settings in `files:`, or move the data elsewhere on each server. Until "
-        "then, a push and `nefia cluster invite` are refused."
+        "then, a push, a rollback and `nefia cluster invite` are refused."
     )
     subject_fields = ("service", "path")
     service: Public[str]

@@ -3,7 +3,7 @@
 * `sets` has the form in which they travel in a push, an invitation and a backup.
 * `places` finds and opens paths without following a link that another user can change.
 * `reading` collects them, `changes` compares them with this machine's, and `writing` installs them.
-* `data` finds a service's data among them, and `sparing` keeps an installation away from it.
+* `data` finds a service's data among them, for which every installation is refused.
 * `users` finds the services that run the files of another.
 * `readers` keeps a copy from being readable by more users than its source.
 * `validator` runs a service's `validate` in the `view` of the machine that has the new files.

@@ -10,7 +10,6 @@ import msgspec
 
 from nefia.base import acl
 from nefia.base.errors import InvalidConfiguration, Permission
-from nefia.config.files.data import DataFinder, DataRules
 from nefia.config.files.places import failing_as, normal, opened, real_path
 from nefia.config.files.reading import Reader, directories_above, narrowed
 from nefia.config.files.sets import MODES, Entry, FileSet, is_copied_with, rebased
@@ -77,17 +76,15 @@ class Change(msgspec.Struct, frozen=True):
         return self.old.kind == "directory" and self.new.entry.kind == "directory"
 
 
-def changes_of(
-    config: Config, sets: Sequence[FileSet], absent: Iterable[str], rules: DataRules
-) -> list[Change]:
+def changes_of(config: Config, sets: Sequence[FileSet], absent: Iterable[str]) -> list[Change]:
     """Return the changes that give this machine `sets`, from the top down. Raises NefiaError.
 
-    The files at the `absent` paths are deleted. The sets must come from `spare` with these `rules`.
+    The files at the `absent` paths are deleted. The caller must have refused data: see `data_in`.
     """
     old: dict[Path, Entry] = {}
     new: dict[Path, Entry] = {}
     parents: dict[Path, Entry] = {}
-    reader = Reader(DataFinder(rules))
+    reader = Reader()
     for each in narrowed(sets):
         require_no_keys(config, {Path(path): it.content for path, it in each.entries.items()})
         for path in each.paths:

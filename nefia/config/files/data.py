@@ -7,9 +7,7 @@ Three things count as data:
 * a directory that the `user` of a service can write, with all that is below it. A unit's User= does
   not count: a package often gives its user the configuration, as Debian does with /etc/kea.
 
-Suppose that `files:` names /opt/shop, and that the user can write this very directory, because the
-database lies beside the code. It is then *mixed*, and each entry in it is judged by itself: what
-the user cannot write is code.
+`files:` never hold data. While they do, on a machine or in a version, nothing is installed.
 """
 
 import grp
@@ -17,21 +15,31 @@ import os
 import pwd
 import shlex
 import stat
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from pathlib import Path
+from itertools import chain, islice
 from typing import Any, NamedTuple
 
 from attrs import asdict, field, frozen
 
+from nefia.api.remarks.files import DataInFiles
+from nefia.base import acl
+from nefia.base.errors import InvalidConfiguration, NefiaError
+from nefia.config.compared import real_paths
 from nefia.config.files.named import with_named_files
-from nefia.config.files.sets import Entry, is_within
+from nefia.config.files.places import READING, group_name, is_hidden, opened, resolve, user_name
+from nefia.config.files.sets import BYTECODE, MAX_DEPTH, MAX_ENTRIES, FileSet, is_within, rebased
+from nefia.config.files.stamps import remembered
 from nefia.config.schema.data import DATA_KEYS
 from nefia.config.schema.service_base import ServiceBase
+from nefia.config.schema.top_level import Config
 
+MAX_NAMED = 10
+"""The most places that are named for one path of `files:`."""
 SQLITE_HEADER = b"SQLite format 3\0"
-_JOURNALS = ("-wal", "-shm", "-journal")
+JOURNALS = ("-wal", "-shm", "-journal")
 _EVERYBODY = "other"
+_MOVE = "move it elsewhere, or list only the code in files:"
 
 
 @frozen
@@ -43,9 +51,9 @@ class DataRules:
 
     users: dict[str, frozenset[str]] = field(hash=False)
     """For each user but root, the names under which it gets rights, such as `group:www-data`."""
-    accepted: frozenset[Path]
+    accepted: frozenset[str]
     """The real paths that are declared as data."""
-    own_files: frozenset[Path]
+    own_files: frozenset[str]
     """A Compose file or an `env_file` is no data, even in an accepted directory."""
 
     @classmethod
@@ -69,12 +77,12 @@ class DataRules:
                 users[str(user)] = users.get(str(user), frozenset()) | names
             for declared in map(each.get, DATA_KEYS):
                 if isinstance(declared, list | tuple):
-                    accepted += map(str, declared)  # The name of a volume is dropped below.
-        return cls(users, _real_paths(accepted), _real_paths(own_files))
+                    accepted += map(str, declared)
+        return cls(users, real_paths(accepted), real_paths(own_files))
 
-    def user_among(self, writers: set[str]) -> str:
+    def user_among(self, writers: Iterable[str]) -> str:
         """Return a service's user who has one of these names, or ""."""
-        return next((user for user, names in self.users.items() if names & writers), "")
+        return next((user for user, names in self.users.items() if names.intersection(writers)), "")
 
 
 def _names_of(user: str, group: str | None) -> Iterator[str]:
@@ -94,94 +102,131 @@ def _names_of(user: str, group: str | None) -> Iterator[str]:
             yield f"group:{grp.getgrgid(gid).gr_name}"
 
 
-def _real_paths(names: Iterable[str]) -> frozenset[Path]:
-    return frozenset(Path(os.path.realpath(name)) for name in names if os.path.isabs(name))
+class _Seen(NamedTuple):
+    """What matters of one entry, on the disk or in a set."""
+
+    path: str
+    """Its real path on this machine."""
+    is_database: bool = False
+    writers: frozenset[str] = frozenset()
+    """Who can write it, if it is a directory."""
 
 
-class Data(NamedTuple):
-    """Why something is data."""
-
-    why: str
-    cure: str
-    is_certain: bool
-    """False if it may as well be code, which merely has the wrong owner or place."""
-
-
-_MOVE = "move it elsewhere, or list only the code in files:"
-DATABASE = Data("is an SQLite database", _MOVE, is_certain=True)
-ACCEPTED = Data(
-    "is declared as data",
-    "list only the code in files:. If a project only reads it, mount it with :ro instead",
-    is_certain=True,
-)
+def data_in(sets: Iterable[FileSet], rules: DataRules) -> list[DataInFiles]:
+    """Return the data in the sets, and the data that this machine has at their paths."""
+    found: list[DataInFiles] = []
+    for each in sets:
+        for path in each.paths:
+            with suppress(NefiaError, OSError):  # Whoever copies the files reports that.
+                top = str(resolve(path))
+                # A declared path counts before the service has created it.
+                declared = [_Seen(it) for it in sorted(rules.accepted) if is_within(it, top)]
+                seen = chain(declared, _in_set(each, path, top), _on_disk(top, rules))
+                found += islice(_faults(each.service, seen, rules), MAX_NAMED)
+    return found
 
 
-def _writable(path: Path, user: str) -> Data:
-    closing = f"chmod -R a-w {shlex.quote(str(path))}"
-    cure = f"if it holds data, {_MOVE}; if it holds only code, run {closing}"
-    return Data(f"can be written by the user {user}", cure, is_certain=False)
+def data_in_files(services: Sequence[ServiceBase]) -> list[DataInFiles]:
+    """Return the data among the `files:` on this machine. The daemon asks every few seconds."""
+    listed = tuple((each.name, each.all_files) for each in services)
+    paths = [path for each in services for path in each.all_files]
+    return list(remembered(paths, _data_at, listed, DataRules.of(services)))
 
 
-class DataFinder:
-    """Judges the entries of trees, by their real paths. A directory must precede its entries."""
-
-    def __init__(self, rules: DataRules) -> None:
-        self.rules = rules
-        self.found: dict[Path, Data] = {}
-        """The entries that are data, with all that is below them."""
-        self.mixed: dict[Path, Data] = {}
-        """The paths of `files:` that are mixed directories."""
-        self.of_root: list[Path] = []
-        """The databases that no service's `user` can write. Beside those, the owners do not tell
-        what else the service has stored."""
-
-    def judge(
-        self, path: Path, entry: Entry, *, is_top: bool, by_acl: Iterable[str] = ()
-    ) -> Data | None:
-        """Return why the entry is data. Of a file's content, only the beginning is needed.
-
-        `is_top` says that `files:` names this very path. `by_acl` are the further writers.
-        """
-        user = self.rules.user_among({*_writers(entry), *by_acl})
-        is_directory = entry.kind == "directory"
-        if entry.kind == "file" and entry.content.startswith(SQLITE_HEADER):
-            self.found[path] = DATABASE
-            if not user:
-                self.of_root.append(path)
-        elif self._is_accepted(path):
-            self.found[path] = ACCEPTED._replace(is_certain=not (is_top and is_directory))
-        elif not user or self._is_journal(path):
-            pass
-        elif is_top:
-            if is_directory:
-                self.mixed[path] = _writable(path, user)
-        elif is_directory or path.parent in self.mixed:
-            self.found[path] = _writable(path, user)
-        return self.at(path)
-
-    def at(self, path: Path) -> Data | None:
-        """Return why a path is data, by the entries so far. It need not exist."""
-        if self._is_journal(path):
-            return DATABASE
-        return self.found.get(path)
-
-    def _is_accepted(self, path: Path) -> bool:
-        if not self.rules.accepted or path in self.rules.own_files:
-            return False
-        return any(is_within(str(path), str(top)) for top in self.rules.accepted)
-
-    def _is_journal(self, path: Path) -> bool:
-        if not path.name.endswith(_JOURNALS):
-            return False
-        return self.found.get(Path(str(path).rpartition("-")[0])) is DATABASE
+def _data_at(listed: Iterable[tuple[str, tuple[str, ...]]], rules: DataRules) -> list[DataInFiles]:
+    return data_in([FileSet(name, paths, {}) for name, paths in listed], rules)
 
 
-def _writers(entry: Entry) -> Iterator[str]:
-    if entry.mode & stat.S_IWUSR:
-        yield f"user:{entry.user}"
-    if entry.kind == "link":  # The mode of a link means nothing.
-        return
-    if entry.mode & stat.S_IWGRP:
-        yield f"group:{entry.group}"
-    if entry.mode & stat.S_IWOTH:
+def data_faults(config: Config) -> list[DataInFiles]:
+    """Like `data_in_files`, for a node that may be a witness, which has no files."""
+    return data_in_files(config.services) if config.cluster.may_lead else []
+
+
+def refuse(found: Iterable[DataInFiles]) -> None:
+    """Raise InvalidConfiguration if there is any."""
+    if lines := [*dict.fromkeys(map(str, found))]:
+        raise InvalidConfiguration("\n".join(lines))
+
+
+def _faults(service: str, entries: Iterable[_Seen], rules: DataRules) -> Iterator[DataInFiles]:
+    """A directory must precede its entries, for which its fault stands too."""
+    named: set[str] = set()
+    for each in entries:
+        if why := _why_data(each, rules):
+            if any(is_within(each.path, it) for it in named):
+                continue
+            named.add(each.path)
+            yield DataInFiles(service, each.path, *why)
+
+
+def _why_data(seen: _Seen, rules: DataRules) -> tuple[str, str] | None:
+    """Return what makes an entry data, and the cure."""
+    if seen.is_database:
+        return "is an SQLite database", _MOVE
+    if seen.path not in rules.own_files and any(is_within(seen.path, it) for it in rules.accepted):
+        cure = "list only the code in files:. If a project only reads it, mount it with :ro instead"
+        return "is declared as data", cure
+    if user := rules.user_among(seen.writers):
+        closing = f"chmod -R a-w {shlex.quote(seen.path)}"
+        cure = f"if it holds data, {_MOVE}; if it holds only code, run {closing}"
+        return f"can be written by the user {user}", cure
+    return None
+
+
+def _in_set(files: FileSet, path: str, top: str) -> Iterator[_Seen]:
+    for name in sorted(name for name in files.entries if is_within(name, path)):
+        entry = files.entries[name]
+        real = rebased(name, path, top)
+        if entry.kind == "directory":
+            yield _Seen(real, writers=frozenset(_writers(entry.mode, entry.user, entry.group)))
+        else:
+            yield _Seen(real, entry.kind == "file" and entry.content.startswith(SQLITE_HEADER))
+
+
+def _on_disk(top: str, rules: DataRules) -> Iterator[_Seen]:
+    """Enter no directory of data, which may be large. Raises OSError."""
+
+    def walk(parent: int, path: str, depth: int) -> Iterator[_Seen]:
+        name = os.path.basename(path)
+        with suppress(OSError):  # It has just gone, or reading the files reports the error.
+            mode = os.lstat(name, dir_fd=parent).st_mode
+            if not stat.S_ISDIR(mode):
+                yield _Seen(path, stat.S_ISREG(mode) and _is_database(parent, name))
+                return
+            with opened(name, parent) as directory:
+                seen = _Seen(path, writers=_writers_of(directory))
+                yield seen
+                if depth > MAX_DEPTH or _why_data(seen, rules):
+                    return
+                for inner in sorted(os.listdir(directory)):
+                    if inner != BYTECODE and not is_hidden(inner):
+                        yield from walk(directory, f"{path}/{inner}", depth + 1)
+
+    with suppress(FileNotFoundError), opened(os.path.dirname(top)) as parent:
+        yield from islice(walk(parent, top, 0), MAX_ENTRIES)
+
+
+def _is_database(parent: int, name: str) -> bool:
+    descriptor = os.open(name, READING, dir_fd=parent)
+    try:
+        return os.read(descriptor, len(SQLITE_HEADER)) == SQLITE_HEADER
+    finally:
+        os.close(descriptor)
+
+
+def _writers_of(directory: int) -> frozenset[str]:
+    found = os.fstat(directory)
+    names = [*_writers(acl.mode_of(directory), user_name(found.st_uid), group_name(found.st_gid))]
+    uids, gids = acl.named_writers(directory)
+    names += [f"user:{user_name(uid)}" for uid in uids]
+    names += [f"group:{group_name(gid)}" for gid in gids]
+    return frozenset(names)
+
+
+def _writers(mode: int, user: str, group: str) -> Iterator[str]:
+    if mode & stat.S_IWUSR:
+        yield f"user:{user}"
+    if mode & stat.S_IWGRP:
+        yield f"group:{group}"
+    if mode & stat.S_IWOTH:
         yield _EVERYBODY

@@ -5,7 +5,9 @@ links that nobody else can change, and all else goes through `opened`, which fol
 """
 
 import errno
+import grp
 import os
+import pwd
 import re
 import stat
 from collections.abc import Iterator
@@ -25,6 +27,8 @@ STAGED = ".nefia-new"
 REPLACED = ".nefia-old"
 """The endings of the hidden names that a file has during its installation."""
 _KERNEL = (Path("/proc"), Path("/sys"), Path("/dev"))
+READING = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY
+"""Opens a file without a harm if another user has just replaced it by a link or a pipe."""
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 
 
@@ -134,3 +138,17 @@ def failing_as(path: str | Path, verb: str) -> Iterator[None]:
         yield
     except OSError as error:
         raise Permission(f"{path} cannot be {verb}: {error.strerror}") from None
+
+
+def user_name(uid: int) -> str:
+    try:
+        return pwd.getpwuid(uid).pw_name
+    except KeyError:
+        return str(uid)
+
+
+def group_name(gid: int) -> str:
+    try:
+        return grp.getgrgid(gid).gr_name
+    except KeyError:
+        return str(gid)

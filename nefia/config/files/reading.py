@@ -1,12 +1,10 @@
 """Reads the `files:` of the services. The daemon's sandbox allows that, so no writer is needed."""
 
-import grp
 import os
-import pwd
 import shlex
 import stat
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import Container, Iterable, Iterator, Sequence
+from contextlib import suppress
 from functools import cache
 from hashlib import sha256
 from operator import itemgetter
@@ -19,21 +17,25 @@ from nefia.base import acl
 from nefia.base.errors import InvalidConfiguration, NefiaError, Permission, TooLarge
 from nefia.base.text import format_size, is_printable, printable
 from nefia.config.environment import with_usable_env_file
-from nefia.config.files.data import SQLITE_HEADER, DataFinder, DataRules
+from nefia.config.files.data import JOURNALS, DataRules, data_in
 from nefia.config.files.named import with_named_files
 from nefia.config.files.places import (
+    READING,
     failing_as,
+    group_name,
     is_hidden,
     is_protected,
     normal,
     opened,
     real_path,
     resolve,
+    user_name,
 )
 from nefia.config.files.readers import as_copied, effective
 from nefia.config.files.sets import (
     BYTECODE,
     MAX_BYTES,
+    MAX_DEPTH,
     MAX_ENTRIES,
     MODES,
     Entry,
@@ -47,18 +49,13 @@ from nefia.config.schema.systemd import DROP_IN_NAME
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import require_no_keys
 
-MAX_DEPTH = 32
-_READING = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY
 
-
-def collect(
-    config: Config, *, missing_ok: bool = False, without: DataRules | None = None
-) -> tuple[FileSet, ...]:
+def collect(config: Config, *, missing_ok: bool = False) -> tuple[FileSet, ...]:
     """Return the files of the services, for another node or a backup. Raises NefiaError."""
     if not config.cluster.may_lead:
         return ()
     services = [with_named_files(each, config) for each in config.services if each.all_files]
-    sets = current(config, map(_empty_set, services), without)
+    sets = current(config, map(_empty_set, services))
     for service, each in zip(services, sets, strict=True):
         for path in each.paths:
             is_optional = path in service.optional_files and path not in service.files
@@ -91,14 +88,9 @@ def _require_named_owners(path: str, entry: Entry) -> None:
             )
 
 
-def current(
-    config: Config, sets: Iterable[FileSet], without: DataRules | None = None
-) -> tuple[FileSet, ...]:
-    """Return the same sets with what this node has at their paths. Raises NefiaError.
-
-    What is data by the rules `without` is left out.
-    """
-    reader = Reader(DataFinder(without) if without else None)
+def current(config: Config, sets: Iterable[FileSet]) -> tuple[FileSet, ...]:
+    """Return the same sets with what this node has at their paths. Raises NefiaError."""
+    reader = Reader()
     found = []
     for each in sets:
         entries: dict[str, Entry] = {}
@@ -189,7 +181,9 @@ def digests(paths: Sequence[str], services: Iterable[ServiceBase]) -> dict[str, 
 
 
 def _digests(paths: Sequence[str], rules: DataRules) -> dict[str, bytes]:
-    reader = Reader(DataFinder(rules), is_lenient=True)
+    data = {each.path for each in data_in([FileSet("", tuple(paths), {})], rules)}
+    data |= {path + ending for path in data for ending in JOURNALS}
+    reader = Reader(left_out=data, is_lenient=True)
     found = {}
     for path in paths:
         tree: dict[str, Entry] | str
@@ -214,17 +208,17 @@ def _missing(service: str, path: str) -> InvalidConfiguration:
 class Reader:
     """Reads trees, up to the limits for all of them together.
 
-    It leaves out what the `finder` takes for data. If it `is_lenient`, a file that cannot be copied
-    has the cause as its content.
+    Below a tree's top, it skips the real paths in `left_out`. If it `is_lenient`, a file that
+    cannot be copied has the cause as its content.
     """
 
-    def __init__(self, finder: DataFinder | None = None, *, is_lenient: bool = False) -> None:
-        self._finder = finder
+    def __init__(self, *, left_out: Container[str] = (), is_lenient: bool = False) -> None:
+        self._left_out = left_out
         self._is_lenient = is_lenient
         self._bytes_left = MAX_BYTES
         self._entries_left = MAX_ENTRIES
-        self._user = cache(_user_name)
-        self._group = cache(_group_name)
+        self._user = cache(user_name)
+        self._group = cache(group_name)
 
     def tree(self, path: str, real: Path) -> dict[str, Entry]:
         """Return all at and below `real`, named as if it were at `path`. It is empty if missing.
@@ -242,7 +236,7 @@ class Reader:
         return self._entry(path.stat(), b"", path)
 
     def _walk(self, parent: int, real: Path, depth: int) -> Iterator[tuple[Path, Entry]]:
-        if self._is_data(parent, real, is_top=depth == 0):
+        if depth and str(real) in self._left_out:
             return
         if not is_printable(real.name):
             raise InvalidConfiguration(
@@ -271,33 +265,8 @@ class Reader:
                         if name not in (DROP_IN_NAME, BYTECODE) and not is_hidden(name):
                             yield from self._walk(directory, real / name, depth + 1)
 
-    def _is_data(self, parent: int, real: Path, *, is_top: bool) -> bool:
-        if self._finder is None:
-            return False
-        start = b""
-        by_acl = []
-        try:
-            found = os.lstat(real.name, dir_fd=parent)
-            if stat.S_ISREG(found.st_mode) or stat.S_ISDIR(found.st_mode):
-                with ExitStack() as closing:
-                    descriptor = os.open(real.name, _READING, dir_fd=parent)
-                    closing.callback(os.close, descriptor)
-                    if stat.S_ISREG(found.st_mode):
-                        start = os.read(descriptor, len(SQLITE_HEADER))
-                    entry = self._entry(found, start, descriptor)
-                    uids, gids = acl.named_writers(descriptor)
-                by_acl += [f"user:{self._user(uid)}" for uid in uids]
-                by_acl += [f"group:{self._group(gid)}" for gid in gids]
-            else:
-                entry = self._entry(found, start)
-        except FileNotFoundError:  # The service has just deleted it, as SQLite does with a journal.
-            return True
-        except OSError:  # Reading it reports the error.
-            return False
-        return self._finder.judge(real, entry, is_top=is_top, by_acl=by_acl) is not None
-
     def _file(self, parent: int, real: Path) -> Entry:
-        with open(os.open(real.name, _READING, dir_fd=parent), "rb") as file:
+        with open(os.open(real.name, READING, dir_fd=parent), "rb") as file:
             found = os.fstat(file.fileno())
             _require_ordinary(real, found)
             # `read` allocates all that it is asked for, and few files are larger than they say.
@@ -343,17 +312,3 @@ def _too_large(real: Path, limit: str) -> TooLarge:
         f"with {real}, the files: of the services have more than {limit}",
         hint="name only configuration there, and install the rest on each node",
     )
-
-
-def _user_name(uid: int) -> str:
-    try:
-        return pwd.getpwuid(uid).pw_name
-    except KeyError:
-        return str(uid)
-
-
-def _group_name(gid: int) -> str:
-    try:
-        return grp.getgrgid(gid).gr_name
-    except KeyError:
-        return str(gid)

@@ -22,6 +22,7 @@ from msgspec.structs import replace
 MAX_BYTES = 8 * 1024 * 1024
 MAX_ENTRIES = 2000
 """The limits for the files of all services together."""
+MAX_DEPTH = 32
 MODES = {"file": 0o777, "directory": 0o1777, "link": 0o777}
 """The permissions that each kind of entry may have. No entry is setuid or setgid."""
 BYTECODE = "__pycache__"

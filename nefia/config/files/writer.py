@@ -21,8 +21,8 @@ from nefia.base.errors import Conflict, InvalidArgument, NefiaError, Permission
 from nefia.base.places import resolve_state_dir
 from nefia.config.files import writing
 from nefia.config.files.changes import Change
+from nefia.config.files.data import refuse
 from nefia.config.files.places import WRITER_DIRECTORY, failing_as, opened, resolve
-from nefia.config.files.sparing import spare
 from nefia.config.loader import services_in_text
 from nefia.config.parsing.reader import read_file
 from nefia.config.push import DIRECTORY
@@ -190,15 +190,13 @@ def perform(config: Config, request: Request, records: Path) -> list[str]:
         with opened(resolve(records)) as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             _require_not_replayed(push, records / RECORD)
-            absent = plan.absent_files()
-            rules = plan.data_rules(config)
-            sets = spare(plan.file_sets, rules).sets
-            changes = writing.check(config, sets, plan.files, absent, rules)
+            changes = writing.check(config, plan.file_sets, plan.files, plan.absent_files())
+            refuse(plan.data(config))  # Only now, since a service may have stored some meanwhile.
             if request.is_check:
                 _check_projects(config, plan, changes)
                 return []
             write_file(records / RECORD, msgspec.json.encode(push), 0o600)
-            return writing.install(config, sets, absent, rules)
+            return writing.apply(config, plan.file_sets, changes)
 
 
 def _check_projects(config: Config, plan: PushPlan, changes: Sequence[Change]) -> None:

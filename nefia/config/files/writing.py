@@ -21,7 +21,6 @@ from nefia.config.files.changes import (
     owners_of,
     with_parents,
 )
-from nefia.config.files.data import DataRules
 from nefia.config.files.places import (
     REPLACED,
     STAGED,
@@ -34,7 +33,6 @@ from nefia.config.files.places import (
 )
 from nefia.config.files.reading import current, directories_within
 from nefia.config.files.sets import Entry, FileSet
-from nefia.config.files.sparing import spare
 from nefia.config.files.validator import run_validator
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import File
@@ -49,14 +47,13 @@ def check(
     sets: Sequence[FileSet],
     extra: Mapping[Path, File] | None = None,
     absent: Collection[str] = (),
-    rules: DataRules | None = None,
 ) -> list[Change]:
     """Return the changes that `install` would make. Raises NefiaError if it could not make them, or
     if a validator refuses them.
 
     The validators also see `extra`: other files that are about to be written.
     """
-    changes = _writable_changes(config, sets, absent, rules)
+    changes = _writable_changes(config, sets, absent)
     validated = [each for each in sets if each.validate and config.cluster.may_lead]
     shown = _shown(extra) if validated and extra else []
     for each in validated:
@@ -64,18 +61,16 @@ def check(
     return changes
 
 
-def install(
-    config: Config,
-    sets: Sequence[FileSet],
-    absent: Collection[str] = (),
-    rules: DataRules | None = None,
-) -> list[str]:
+def install(config: Config, sets: Sequence[FileSet], absent: Collection[str] = ()) -> list[str]:
     """Install all of `sets` and delete the `absent` files, or do nothing. Raises NefiaError.
 
-    Return the changed paths. The data on this machine stays, by the `rules` of the services in
-    `config` unless others are given.
+    Return the changed paths.
     """
-    changes = _writable_changes(config, sets, absent, rules)
+    return apply(config, sets, _writable_changes(config, sets, absent))
+
+
+def apply(config: Config, sets: Sequence[FileSet], changes: Sequence[Change]) -> list[str]:
+    """Like `install`, with the `changes` that `check` has returned for these sets."""
     directories = {Path(change.path).parent for change in changes}
     if config.cluster.may_lead:
         directories |= _directories_of(sets)
@@ -111,11 +106,9 @@ def install(
 
 def overwritten(config: Config, sets: Sequence[FileSet]) -> dict[str, bytes]:
     """Return the contents of the files that `install` would replace or delete, by path."""
-    rules = DataRules.of(config.services)
-    sets = spare(sets, rules, adds_data=True).sets
     return {
         path: entry.content
-        for old, new in zip(current(config, sets, rules), sets, strict=True)
+        for old, new in zip(current(config, sets), sets, strict=True)
         for path, entry in old.entries.items()
         if entry.kind == "file"
         and any(Path(path).is_relative_to(each) for each in new.paths if each in new.entries)
@@ -124,12 +117,11 @@ def overwritten(config: Config, sets: Sequence[FileSet]) -> dict[str, bytes]:
 
 
 def _writable_changes(
-    config: Config, sets: Sequence[FileSet], absent: Collection[str], rules: DataRules | None
+    config: Config, sets: Sequence[FileSet], absent: Collection[str]
 ) -> list[Change]:
     if not config.cluster.may_lead:
         return []
-    rules = rules or DataRules.of(config.services)
-    changes = changes_of(config, spare(sets, rules, adds_data=True).sets, absent, rules)
+    changes = changes_of(config, sets, absent)
     for path in (Path(change.path) for change in changes):
         if not os.access(path.parent, os.W_OK):
             raise ReadOnly(f"{path} cannot be written, since {path.parent} is read-only")

@@ -14,9 +14,9 @@ from msgspec import UNSET, UnsetType
 
 from nefia.base.errors import InvalidConfiguration, NewerFormat, TooLarge
 from nefia.base.text import format_size
+from nefia.config.files.data import data_faults, refuse
 from nefia.config.files.reading import collect
 from nefia.config.files.sets import FileSet
-from nefia.config.files.sparing import data_faults, refuse
 from nefia.config.parsing.services_block import services_block
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import (

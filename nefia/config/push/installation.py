@@ -12,8 +12,8 @@ from pathlib import Path
 from attrs import evolve
 
 from nefia.config.files import writer
+from nefia.config.files.data import refuse
 from nefia.config.files.sets import contents_of
-from nefia.config.files.sparing import refuse, spare
 from nefia.config.push.bundle import Bundle, digest_of
 from nefia.config.push.changes import describe
 from nefia.config.push.history import History
@@ -39,9 +39,7 @@ def install(
         plan = PushPlan.of(config, bundle)
         plan.writes(config)  # This writes nothing, but raises if a write would be refused.
         plan.validate(config)
-        spared = spare(plan.file_sets, plan.data_rules(config))
-        if spared.doubts and not bundle.rollback_of:  # This node would run old code unnoticed.
-            refuse(spared.found)
+        refuse(plan.data(config))
         _keep_overwritten(config, history, plan, version, now_s)
         if plan.file_sets:
             writer.submit(config, history.cluster_id, statement, data, is_check=False)

@@ -17,13 +17,14 @@ from typing import Any
 from attrs import evolve, frozen
 from ruamel.yaml.error import YAMLError
 
+from nefia.api.remarks.files import DataInFiles
 from nefia.api.remarks.hooks import HookLinkMissing
 from nefia.base.errors import InvalidConfiguration, NefiaError, Permission, TooLarge
 from nefia.base.secret_files import UnusableFile
 from nefia.base.text import format_size
 from nefia.config.environment import with_env_file
 from nefia.config.files import reading
-from nefia.config.files.data import DataRules
+from nefia.config.files.data import DataRules, data_in
 from nefia.config.files.named import with_named_files
 from nefia.config.files.sets import FileSet
 from nefia.config.kinds import problems
@@ -106,12 +107,11 @@ class PushPlan:
     def present(cls, config: Config, like: PushPlan | None = None) -> PushPlan:
         """Return what this node has now: its services' files, and whatever is at `like`'s paths.
 
-        It leaves out data, and those of its own files that cannot be copied. Raises NefiaError.
+        It leaves out those of its own files that cannot be copied. Raises NefiaError.
         """
         # Go by nefia.yaml as it is on disk. If it is invalid, go by the last reload.
         with suppress(NefiaError):
             config = _load(config, config.path)
-        rules = like.data_rules(config) if like else DataRules.of(config.services)
         like = like or cls("", {})
         files = dict(_own_files(config))
         for path, wanted in like.files.items():
@@ -121,7 +121,7 @@ class PushPlan:
                 files[path] = now
         sets: tuple[FileSet, ...] = ()
         with suppress(NefiaError):
-            sets = reading.collect(config, missing_ok=True, without=rules)
+            sets = reading.collect(config, missing_ok=True)
         known = {path for each in sets for path in each.paths}
         others = [
             # The service's old validator and account are unknown, and the new ones may not fit.
@@ -131,7 +131,7 @@ class PushPlan:
         ]
         if doomed := tuple(path for path in like.absent_files() if path not in known):
             others.append(FileSet("", doomed, {}))
-        sets += tuple(each for each in reading.current(config, others, rules) if each.entries)
+        sets += tuple(each for each in reading.current(config, others) if each.entries)
         assert config.path is not None
         text = current_text(config)
         try:
@@ -147,6 +147,10 @@ class PushPlan:
         services = services_in(self.text)
         move_paths({"services": services}, lambda path: str(self.directory / path))
         return services
+
+    def data(self, config: Config) -> list[DataInFiles]:
+        """Return the data in the plan's `files:`, and at their paths on this machine."""
+        return data_in(self.file_sets, self.data_rules(config))
 
     def data_rules(self, config: Config) -> DataRules:
         """Return what counts as data by this plan, or by the nefia.yaml that it would replace."""

@@ -59,6 +59,10 @@ REDIRECTION = re.compile(rf"""{QUOTED}|(?:>>?\s*|\$\(<)(?:{QUOTED}|[^\s<>;&|()'"
 SHELL_WORD = re.compile(rf"""(?:{QUOTED}|[^\s<>'"])+""")
 
 
+class Argument(str):
+    """An executable file among a program's arguments. It may be run, or be an output."""
+
+
 @frozen
 class Program:
     """A program or script that one of a service's commands runs."""
@@ -127,7 +131,7 @@ def _programs(line: CommandLine, search: SearchPath) -> Iterator[str]:
         if interpreter.fullmatch(name):
             yield from _interpreted(name, interpreter, arguments, search)
     # Any other argument that is an executable file may be run too.
-    yield from (each for each in arguments if os.path.isabs(each) and search.find(each))
+    yield from (Argument(each) for each in arguments if os.path.isabs(each) and search.find(each))
 
 
 def _wrapped_command(arguments: CommandLine, operands: int, search: SearchPath) -> CommandLine:

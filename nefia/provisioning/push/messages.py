@@ -17,10 +17,8 @@ from nefia.state.records import Statement
 CHUNK_BYTES = 1024 * 1024
 MAX_REQUEST_BYTES = 4096
 MAX_ANSWER_BYTES = CHUNK_BYTES + 4096
-DOUBT = "differs, but stays since it may be data: "
-"""Precedes a path among the `lines` of a `Check`, which a rollback would not bring back."""
 UNDONE = "was changed here, and that is undone: "
-"""Precedes a file or a service among those `lines`: see `config.push.local_changes`."""
+"""Precedes a file or a service among the `lines` of a `Check`: see `config.push.local_changes`."""
 LEFT = "is no longer copied, and stays here: "
 """Precedes a path among those `lines`, which a service no longer has in its `files:`."""
 
@@ -122,9 +120,9 @@ CALLS: dict[type[Request], Call[Any, Answer]] = {
         (22, Fetch, 3),
         (23, Await, 3),
         (60, Confirm, 4),
-        (62, Compare, 10),
         (63, ReviewFallback, 12),
         (69, Locate, 11),
+        (70, Compare, 12),  # It was 62 up to 0.10.0, whose answers mean something else.
     )
 }
 

@@ -13,9 +13,7 @@ from typing import TypeAlias, assert_never
 
 import structlog
 import trio
-from attrs import evolve
 
-from nefia.api.remarks.files import DataInFiles
 from nefia.api.status import ConfigVersions
 from nefia.base.errors import (
     Conflict,
@@ -27,7 +25,7 @@ from nefia.base.errors import (
 from nefia.base.text import printable
 from nefia.config import Config
 from nefia.config.files import writer
-from nefia.config.files.sparing import MAX_NAMED, refuse, spare
+from nefia.config.files.data import MAX_NAMED, refuse
 from nefia.config.push import local_changes, uncopied
 from nefia.config.push.bundle import KIND, Bundle, check_audience
 from nefia.config.push.changes import describe
@@ -309,26 +307,19 @@ class Receiver:
         bundle = Bundle.decode(data)
         plan = PushPlan.of(config, bundle)
         plan.writes(config)
-        spared = spare(plan.file_sets, plan.data_rules(config))
-        if not bundle.rollback_of:
-            refuse(spared.found)
+        refuse(plan.data(config))
         loaded, lacking, faults = plan.validate(config)
         present = PushPlan.present(config, plan)
-        found = new_obstacles(config, loaded, lacking, self.loaded.edited(present), faults)
-        # A rollback may list data again, since it spares that data.
-        if obstacles := [each for each in found if not each.startswith(DataInFiles.code())]:
+        if obstacles := new_obstacles(config, loaded, lacking, self.loaded.edited(present), faults):
             is_missing = any(each.endswith("does not exist") for each in obstacles)
             hint = "create it there, or name it in the service's files: to have it copied"
             raise InvalidConfiguration("\n".join(obstacles), hint=hint if is_missing else "")
-        coming = evolve(plan, file_sets=tuple(spared.sets))
-        lines = describe(present, coming)
+        lines = describe(present, plan)
         if lines:
-            undone = self._undone(config, present, coming, is_leader)
+            undone = self._undone(config, present, plan, is_leader)
             lines += (messages.UNDONE + printable(each) for each in undone[:MAX_NAMED])
-            left = local_changes.left_behind(config.services, coming)
+            left = local_changes.left_behind(config.services, plan)
             lines += dict.fromkeys(messages.LEFT + path for path in left)
-            lines += dict.fromkeys(f"data {each.path}: stays as it is" for each in spared.found)
-        lines += (messages.DOUBT + path for path in spared.doubts[:MAX_NAMED])
         if lines and bundle.rollback_of:
             lines += left_out_by_rollback(config, self.bundles.history(), bundle.rollback_of, plan)
         return plan, loaded, lines

@@ -140,7 +140,6 @@ class Sender:
         require_one_link(self._config(), self._node(), {n: it.data for n, it in located.items()})
         changes = {name: [*each.lines] for name, each in _with_files(answers).items()}
         if not source.force:
-            _require_no_doubts(changes)
             _require_nothing_undone(changes)
         if not (source.force or source.rollback_of):
             await self._bundles.on_disk(_require_deleted_everywhere, changes)
@@ -271,7 +270,6 @@ class Sender:
             return f"a rollback would be refused: {own.message}"
         changes = {name: each.lines for name, each in _with_files(answers).items()}
         try:
-            _require_no_doubts(changes)
             _require_nothing_undone(changes)
         except Conflict as refusal:
             return f"a rollback would need --force: {refusal.message}"
@@ -439,17 +437,6 @@ def needed_holders(servers: int, voters: int) -> int:
     majority_of_servers = servers // 2 + 1
     in_every_majority = voters - voters // 2
     return max(majority_of_servers, min(servers, in_every_majority))
-
-
-def _require_no_doubts(changes: Mapping[str, Sequence[str]]) -> None:
-    """Raise Conflict if a rollback might leave some of the new code in place."""
-    if doubts := _marked(changes, messages.DOUBT):
-        raise Conflict(
-            "these files differ from the version, but a service can write them, and a rollback "
-            f"never overwrites data:\n{doubts}",
-            hint="on each server, run chmod -R a-w for the files and directories that hold only "
-            "code, and repeat the command. Add --force once the rest is data, which then stays",
-        )
 
 
 def _require_nothing_undone(changes: Mapping[str, Sequence[str]]) -> None:

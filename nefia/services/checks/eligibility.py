@@ -26,7 +26,7 @@ from nefia.base.clock import NodeClock, tick
 from nefia.base.text import printable
 from nefia.config import ServiceConfig
 from nefia.config.confinement import unconfinable
-from nefia.config.files.sparing import data_in_files
+from nefia.config.files.data import data_in_files
 from nefia.config.kinds import faults_here, problems
 from nefia.config.service_files import files_in_keys
 from nefia.config.validation.check_scripts import script_faults

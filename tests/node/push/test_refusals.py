@@ -34,17 +34,10 @@ async def test_a_feature_can_refuse_a_push_for_what_it_changes(machines):
         await machines.check("n1")
 
 
-@pytest.mark.parametrize(
-    ("require", "mark", "said"),
-    [
-        (sender._require_no_doubts, messages.DOUBT, "never overwrites data"),
-        (sender._require_nothing_undone, messages.UNDONE, "no push has copied"),
-    ],
-)
-def test_a_server_that_marks_a_file_refuses_the_push(require, mark, said):
-    require({"n2": ["file /srv/app/main.py: changed"]})
-    with pytest.raises(Conflict, match=rf"(?s){said}.*n2.*/srv/app/main\.py"):
-        require({"n2": [f"{mark}/srv/app/main.py"]})
+def test_a_server_that_marks_a_file_refuses_the_push():
+    sender._require_nothing_undone({"n2": ["file /srv/app/main.py: changed"]})
+    with pytest.raises(Conflict, match=r"(?s)n2.*/srv/app/main\.py"):
+        sender._require_nothing_undone({"n2": [f"{messages.UNDONE}/srv/app/main.py"]})
 
 
 def receiver(*, may_lead=True, **fields):
