@@ -51,6 +51,7 @@ NOTES = f"""\
     kind: command
     run: [/usr/local/bin/with-litestream, {PYTHON}, /srv/shop/notes.py]
     user: shop
+    shared_data: [/var/nas/replica]
     accept_local_data: [{TOP}]
 """
 
@@ -130,7 +131,7 @@ class Shop:
     def await_standbys(self):
         """Wait until each machine could lead, and return the leader.
 
-        The cuts of an earlier scene leave a warning and a suspect node for ten minutes.
+        Unlike `Site.healthy`, this does not wait out the warnings about an earlier scene's faults.
         """
 
         def could_lead():

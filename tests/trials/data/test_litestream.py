@@ -17,7 +17,7 @@ from tests.waiting import at_leisure
 pytestmark = needs("micromamba")
 
 ROUNDS = 3
-"""A fault loses nothing by luck if Litestream has just copied the last row."""
+"""A switchover loses nothing by luck if Litestream has just copied the last row."""
 
 
 @pytest.fixture(scope="class")
@@ -53,12 +53,19 @@ def switch_over_a_program_that_exits_with_143(shop):
 
 
 def cut_the_leader_off_briefly(shop):
+    """The cut keeps Litestream from its replica too, so that its last sync fails."""
     leader = shop.begin_to_count()
+
+    def have_stopped():
+        return all(each["state"] == "stopped" for each in leader.status()["services"])
+
     with shop.only_on(leader):
-        for _ in range(ROUNDS):
-            with faults.partition(leader):
-                at_leisure(lambda: not leader.runs_services(), "the lease is lost")
-            assert shop.serving() is leader
+        leader.type("chmod 500 /var/nas/replica/ltx/0")
+        shop.serving()
+        with faults.partition(leader):
+            at_leisure(have_stopped, "the lost lease has ended the services")
+            leader.type("chmod 700 /var/nas/replica/ltx/0")
+        assert shop.serving() is leader
     return shop.customer.losses
 
 
