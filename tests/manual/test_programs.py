@@ -27,7 +27,11 @@ RUN_ELSEWHERE = {"signature.py"}
 
 
 def test_every_program_has_a_name_and_a_test():
-    tests = "tests/manual/test_programs.py", "tests/trials/programs/test_python.py"
+    tests = (
+        "tests/end_to_end/test_django_worker.py",
+        "tests/manual/test_programs.py",
+        "tests/trials/programs/test_python.py",
+    )
     own_text = "".join((ROOT / each).read_text() for each in tests)
     assert [str(each) for each in PROGRAMS if not each.program] == []
     assert [each.program for each in PROGRAMS if f'"{each.program}"' not in own_text] == []
@@ -39,6 +43,8 @@ def test_every_program_passes_mypy(tmp_path):
         (tmp_path / f"{number}_{each.program}").write_text(each.text)
     # A test imports it.
     (tmp_path / "importer.py").write_text(program("docs/start/python.md", "importer.py"))
+    # Django has no types of its own.
+    (tmp_path / "mypy.ini").write_text("[mypy]\n[mypy-django.*]\nignore_missing_imports = true\n")
     argv = [sys.executable, "-m", "mypy", "--strict", "--follow-imports=silent", "."]
     environment = os.environ | {"MYPYPATH": str(ROOT)}
     done = subprocess.run(argv, cwd=tmp_path, env=environment, capture_output=True, text=True)
