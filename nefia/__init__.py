@@ -9,7 +9,9 @@ is imported when it is first used.
 
 lazy import nefia.errors as errors  # noqa: F401
 lazy import nefia.logs as logs  # noqa: F401
-lazy from nefia.admin.kv_client import KeyValue, KvClient
+lazy from nefia.admin.async_client import AsyncClient
+lazy from nefia.admin.async_worker import AsyncWorker
+lazy from nefia.admin.kv_client import AsyncKvClient, KeyValue, KvClient
 lazy from nefia.admin.typed_client import Client, Session, Task
 lazy from nefia.admin.worker import Lease, Worker
 lazy from nefia.base.clock import BootClock
@@ -49,6 +51,9 @@ lazy from nefia.state.application import StateMachine
 __version__ = "0.11.0"
 
 __all__ = [
+    "AsyncClient",
+    "AsyncKvClient",
+    "AsyncWorker",
     "BootClock",
     "Client",
     "Config",

@@ -47,7 +47,7 @@ class Store:
         with self._lock:
             self.term += 1
 
-    def _ask[R](
+    async def _ask[R](
         self, request: Request[R], request_id: str | None, consistency: Consistency | None
     ) -> R:
         with self._lock, SlotAttempts(request, request_id) as attempts:

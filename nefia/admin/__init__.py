@@ -2,7 +2,8 @@
 
 - `server` and `socket_file` are the daemon's end, and `actions` performs the requests.
 - `worker_gate` decides which requests the workers' socket serves.
-- `client`, `typed_client`, `kv_client` and `worker` are the clients.
+- `client`, `typed_client`, `kv_client` and `worker` are the clients. `async_client` and
+  `async_worker` are the same for Trio and asyncio, and `calls` has the methods of both.
 - `state_dir` finds their daemon, and `attempts` decides when they retry.
 - `protocol`, `parser` and `parameters` check requests against `nefia.api`, and `views` builds
   results.

@@ -95,6 +95,24 @@ def encode_request(action: str, seq: int, params: dict[str, Any]) -> bytes:
     return request
 
 
+def params_of(request: Request[Any], **options: object) -> dict[str, Any]:
+    return request.params() | {name: value for name, value in options.items() if value}
+
+
+def result_in(answer: dict[str, Any]) -> dict[str, Any]:
+    """Return the result of an answer, or raise its error."""
+    if answer.get("ok") is True:
+        result: dict[str, Any] = answer["result"]
+        return result
+    raise NefiaError.from_json(answer.get("error") or {})
+
+
+def as_declared(error: UnknownAction | InvalidArgument) -> NefiaError:
+    """A declared request has no typing error. If the daemon finds one, the daemon is older."""
+    hint = "upgrade it, or restart it if the new version is installed"
+    return needing_upgrade(error, "the daemon", hint)
+
+
 def connect(path: str) -> socket.socket:
     """Connect to the admin socket at `path`. Raises NoDaemon and Permission."""
     connection = socket.socket(socket.AF_UNIX)
@@ -143,13 +161,12 @@ class AdminClient:
     def answer[R](self, request: Request[R], /, **options: Unpack[CallOptions]) -> Answer[R]:
         """Like `ask`, but keep the daemon's JSON too."""
         timeout = options.pop("timeout", None)
-        given = request.params() | {name: value for name, value in options.items() if value}
+        given = params_of(request, **options)
         seconds = DEFAULT_TIMEOUT_SECONDS if timeout is None else timeout
         try:
             answered = self.call(request.action, timeout=seconds, **given)
-        except (UnknownAction, InvalidArgument) as error:  # A declared request has no typing error.
-            hint = "upgrade it, or restart it if the new version is installed"
-            raise needing_upgrade(error, "the daemon", hint) from None
+        except (UnknownAction, InvalidArgument) as error:
+            raise as_declared(error) from None
         return Answer(request.result_of(answered), answered)
 
     def call(
@@ -163,11 +180,7 @@ class AdminClient:
         """
         self._seq += 1
         request = encode_request(action, self._seq, params)
-        answer = self._exchange(request + b"\n", action, params, timeout)
-        if answer.get("ok") is True:
-            result: dict[str, Any] = answer["result"]
-            return result
-        raise NefiaError.from_json(answer.get("error") or {})
+        return result_in(self._exchange(request + b"\n", action, params, timeout))
 
     def watch(self, **params: Any) -> Iterator[dict[str, Any]]:
         """Yield the events of the action `watch`, without their `seq`.
@@ -186,9 +199,9 @@ class AdminClient:
                 elif seq in (self._seq, None):
                     raise NefiaError.from_json(answer.get("error") or {})
         except OSError, EOFError, ValueError:
-            raise self._connection_lost() from None
+            raise self.lost() from None
 
-    def _connection_lost(self) -> NoDaemon:
+    def lost(self) -> NoDaemon:
         return NoDaemon(
             f"the daemon at {self.path} broke off the connection",
             hint="it has stopped or is restarting; retry, and check its log",
@@ -212,16 +225,20 @@ class AdminClient:
                 answer = from_json(self._line(deadline))
                 # `seq` is None if the daemon could not parse the request or rejects the connection.
                 if answer.get("seq") in (self._seq, None):
-                    self.is_idle = answer.get("seq") is not None and not self._received
+                    self.is_idle = answer.get("seq") is not None and not self.has_unread
                     return dict(answer)
         except TimeoutError:
-            raise _unanswered(action, params, f"no answer within {timeout:g} s") from None
+            raise unanswered(action, params, f"no answer within {timeout:g} s") from None
         except (OSError, EOFError, ValueError) as error:
             # A Unix socket is reset only if the other end has closed it with unread data.
             is_unread = not is_sent or isinstance(error, ConnectionResetError)
-            if (self.is_kept and is_unread) or _reads_only(action):
-                raise self._connection_lost() from None
-            raise _unanswered(action, params, "the daemon broke off without an answer") from None
+            raise self.broken_off(action, params, is_unread=is_unread) from None
+
+    def broken_off(self, action: str, params: dict[str, Any], *, is_unread: bool) -> NefiaError:
+        """Return the error of a request whose connection has closed without an answer."""
+        if (self.is_kept and is_unread) or _reads_only(action):
+            return self.lost()
+        return unanswered(action, params, "the daemon broke off without an answer")
 
     def _await_answer(self, deadline: float, is_abandoned: Callable[[], bool]) -> None:
         poll = select.poll()
@@ -235,19 +252,36 @@ class AdminClient:
                 raise Abandoned
 
     def _line(self, deadline: float) -> bytes:
-        searched = 0
-        while (end := self._received.find(b"\n", searched)) < 0:
-            searched = len(self._received)
-            if searched > MAX_LINE_BYTES:
-                raise EOFError
+        while (line := self.take_line()) is None:
             self._wait_until(deadline)
-            chunk = self._socket.recv(READ_CHUNK_BYTES)
-            if not chunk:
+            self.feed(self._socket.recv(READ_CHUNK_BYTES))
+        return line
+
+    def without_blocking(self) -> socket.socket:
+        """Return the socket, for an event loop that passes what it receives to `feed`."""
+        self._socket.setblocking(False)
+        return self._socket
+
+    def feed(self, chunk: bytes) -> None:
+        """Take what the socket has given. Raises EOFError at its end."""
+        if not chunk:
+            raise EOFError
+        self._received += chunk
+
+    def take_line(self) -> bytes | None:
+        """Return the next line, if it has arrived whole. Raises EOFError if it is too long."""
+        end = self._received.find(b"\n")
+        if end < 0:
+            if len(self._received) > MAX_LINE_BYTES:
                 raise EOFError
-            self._received += chunk
+            return None
         line = bytes(self._received[:end])
         del self._received[: end + 1]
         return line
+
+    @property
+    def has_unread(self) -> bool:
+        return bool(self._received)
 
     def _wait_until(self, deadline: float) -> None:
         remaining = deadline - time.monotonic()
@@ -285,7 +319,7 @@ def _reads_only(action: str) -> bool:
     return declared is not None and declared.reads_only
 
 
-def _unanswered(action: str, params: dict[str, Any], what: str) -> OutcomeUnknown:
+def unanswered(action: str, params: dict[str, Any], what: str) -> OutcomeUnknown:
     if _reads_only(action):
         hint = FROZEN_HINT
         return OutcomeUnknown(f"{what} to {action}", changed=False, hint=hint)

@@ -16,17 +16,22 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from contextvars import copy_context
 from functools import partial
+from itertools import islice
 from typing import Self
 
 from msgspec.structs import replace
 
 from nefia.admin.attempts import TRANSIENT, pauses
+from nefia.admin.blocking import blocking
+from nefia.admin.calls import duration_of
 from nefia.admin.client import Abandoned, abandoned_when, new_request_id
 from nefia.admin.held_tasks import Held, HeldTasks, boot_time
 from nefia.admin.reports import Outcome
-from nefia.admin.typed_client import Client, duration_of
+from nefia.admin.typed_client import Client
 from nefia.api import queue as api
+from nefia.api.values import MAX_CLAIM_TASKS
 from nefia.base.errors import (
     AddressUnavailable,
     Conflict,
@@ -54,8 +59,10 @@ _RETRYABLE = (*TRANSIENT, Overloaded, NotInitialized, AddressUnavailable, DataDa
 _TASK_IS_GONE = (LeaseLost, Conflict, NotFound, Internal)
 _NO_EXCHANGE = (UnknownAction, NewerFormat)
 _BATCH_IS_REFUSED = (InvalidArgument, TooLarge, Internal, *_NO_EXCHANGE)
-"""The reports are then sent one by one, which finds the report that is to blame."""
+"""The reports are then sent in halves, which finds the report that is to blame."""
 
+_change = blocking(Client._change)
+_retried = blocking(Client._retried)
 _log = logging.getLogger("nefia.worker")
 
 
@@ -64,6 +71,9 @@ class Courier:
 
     At the end of the block it reports the last tasks, and returns those that have not begun.
     """
+
+    _extensions_at_once = 1
+    """Extensions that are sent at once share a commit."""
 
     def __init__(
         self,
@@ -114,10 +124,8 @@ class Courier:
         """Report the finished tasks, and wait a while for the next. A stop ends the wait."""
         # These are raised only while the worker is stopping.
         with suppress(Abandoned, *_RETRYABLE), abandoned_when(self._is_stopping):
-            if self._report_and_claim():
-                return
-            self._report_all(go_on=lambda: not self._is_stopping())
-            self._wait_for_task()
+            if not self._report_and_claim():
+                self._report_and_wait()
 
     def begin(self) -> Held | None:
         """Return the next claimed task, whose lease is certain, or None if none is to run."""
@@ -148,18 +156,21 @@ class Courier:
         with self._lock:
             finished = self._tasks.reports(boot_time())
             limit = self._tasks.next_limit()
-        if not (finished and self._may_exchange(finished)):
+        if not (0 < len(finished) <= MAX_CLAIM_TASKS and self._may_exchange(finished)):
             return False
         try:
             return self._exchange(finished, replace(self._wanted, limit=limit))
         except _BATCH_IS_REFUSED:
             return False
 
-    def _wait_for_task(self) -> None:
-        """Claim a single task. Other workers may be waiting too, and should each get one."""
+    def _report_and_wait(self) -> None:
+        self._report_all(go_on=lambda: not self._is_stopping())
+        self._wait_for_tasks(1)  # Other workers may be waiting too, and should each get one.
+
+    def _wait_for_tasks(self, limit: int) -> None:
         wait = duration_of("wait", WAIT_SECONDS)
         try:
-            self._exchange([], replace(self._wanted, limit=1, wait=wait))
+            self._exchange([], replace(self._wanted, limit=limit, wait=wait))
         except _NO_EXCHANGE:
             self._can_exchange = False
             names = api.Claim.__struct_fields__
@@ -193,7 +204,7 @@ class Courier:
         return self._claimed(replace(request, in_order=False))
 
     def _claimed[T](self, claim: api.Claim[T]) -> T:
-        ask = partial(self._client._change, claim, new_request_id(), claim.wait_ms / 1000)
+        ask = partial(_change, self._client, claim, new_request_id(), claim.wait_ms / 1000)
         return self._retry(ask, lambda: not self._is_stopping())
 
     def _hold(self, tasks: Sequence[api.Task], asked_at: float) -> None:
@@ -243,10 +254,15 @@ class Courier:
         return self._can_exchange and not any(held.may_have_given_up for held in finished)
 
     def _report(self, finished: Sequence[Held]) -> None:
-        if len(finished) > 1 and self._may_exchange(finished):
-            with suppress(*_BATCH_IS_REFUSED):
-                self._send_together(finished)
-                return
+        if len(finished) > 1:
+            if len(finished) <= MAX_CLAIM_TASKS and self._may_exchange(finished):
+                with suppress(*_BATCH_IS_REFUSED):
+                    self._send_together(finished)
+                    return
+            half = len(finished) // 2
+            self._report(finished[:half])
+            self._report(finished[half:])
+            return
         for held in finished:
             try:
                 self._report_one(held)
@@ -271,7 +287,7 @@ class Courier:
 
     def _send_together(self, finished: Sequence[Held]) -> None:
         request = replace(self._wanted, reports=_reports(finished), in_order=False)
-        self._settle(finished, self._client._retried(request))
+        self._settle(finished, _retried(self._client, request))
 
     def _send_alone(self, held: Held) -> None:
         if self._may_exchange([held]):
@@ -283,14 +299,14 @@ class Courier:
         if report.outcome == "done":
             ack = api.QueueAck(report.id, report.token, report.result)
             try:
-                self._client._change(replace(ack, error=report.error), request_id)
+                _change(self._client, replace(ack, error=report.error), request_id)
             except InvalidArgument:
                 if not report.error:
                     raise
-                self._client._change(ack, request_id)  # A daemon of 0.10.0 lacks that parameter.
+                _change(self._client, ack, request_id)  # A daemon of 0.10.0 lacks that parameter.
         elif report.outcome == "failed":
             failure = api.QueueFail(report.id, report.token, report.error, report.retry_after)
-            self._client._change(failure, request_id)
+            _change(self._client, failure, request_id)
         self._settle([held], api.Exchanged([], []))
 
     def _settle(self, finished: Sequence[Held], answer: api.Exchanged) -> None:
@@ -316,13 +332,13 @@ class Courier:
     # The thread that keeps the leases.
 
     def _keep(self) -> None:
-        with suppress(Abandoned), abandoned_when(lambda: self._is_closed):
+        with abandoned_when(lambda: self._is_closed):
             while self._sleep_until_due():
                 with self._lock:
                     finished = self._tasks.due_reports(boot_time())
-                    held = self._tasks.due_extension(boot_time())
-                if held:
-                    _logging_errors(self._extend, held)
+                    due = iter(partial(self._tasks.due_extension, boot_time()), None)
+                    expiring = [*islice(due, self._extensions_at_once)]
+                _side_by_side(self._extend, expiring)
                 # The worker's thread sends these again, and so raises a permanent error.
                 _logging_errors(self._report, finished)
 
@@ -354,10 +370,31 @@ def _reports(finished: Sequence[Held]) -> tuple[api.Report, ...]:
     return tuple([held.outcome.report for held in finished if held.outcome])
 
 
+def _side_by_side[T](ask: Callable[[T], None], arguments: Sequence[T]) -> None:
+    """Make a request for each argument. All but the first get a thread, if one can be had."""
+    threads = []
+    for argument in arguments[1:]:
+        job = partial(_logging_errors, ask, argument)
+        thread = threading.Thread(
+            target=job, name="nefia-lease", daemon=True, context=copy_context()
+        )
+        try:
+            thread.start()
+        except RuntimeError:
+            job()
+        else:
+            threads.append(thread)
+    if arguments:
+        _logging_errors(ask, arguments[0])
+    for thread in threads:
+        thread.join()
+
+
 def _logging_errors[T](ask: Callable[[T], None], argument: T) -> None:
     """What has failed is due again after a pause. The thread must live on for the next tasks."""
     try:
-        ask(argument)
+        with suppress(Abandoned):  # The worker has ended.
+            ask(argument)
     except NefiaError as error:
         _log.warning("retrying after %s: %s", error.code, error)
     except (OSError, MemoryError) as error:  # The task may have used up the open files.

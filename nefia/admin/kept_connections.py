@@ -1,4 +1,4 @@
-"""The idle connections that a process keeps for the calls of `nefia.Client`.
+"""The idle connections that a process keeps for the calls of its clients.
 
 Connecting costs half as much again as a put. So a call borrows an idle connection, and gives it
 back once it has read its answer. Otherwise it closes the connection, by which the daemon learns
@@ -70,13 +70,8 @@ class KeptConnection(AdminClient):
             return
         try:
             self.call(KvConnect.action, timeout=timeout)
-        except OutcomeUnknown:  # The caller's own request was not sent yet.
-            raise OutcomeUnknown(
-                f"the daemon at {self.path} has not answered within {timeout:.3g} s",
-                changed=False,
-                hint=FROZEN_HINT,
-                request_id=request_id,
-            ) from None
+        except OutcomeUnknown:
+            raise not_sent(self.path, timeout, request_id) from None
         self.is_kept = True
 
     def close(self) -> None:
@@ -86,6 +81,16 @@ class KeptConnection(AdminClient):
         descriptor = self._socket.detach()
         _idle.append(_Idle(self._place, descriptor, os.fstat(descriptor).st_ino, self._owner))
         _close(_idle[:-MAX_IDLE])
+
+
+def not_sent(path: str, seconds: float, request_id: str | None) -> OutcomeUnknown:
+    """Return the error of a call whose time was over before its own request was sent."""
+    return OutcomeUnknown(
+        f"the daemon at {path} has not answered within {seconds:.3g} s",
+        changed=False,
+        hint=FROZEN_HINT,
+        request_id=request_id,
+    )
 
 
 def _borrow(path: str, owner: tuple[int, int]) -> socket.socket | None:

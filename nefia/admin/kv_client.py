@@ -1,15 +1,16 @@
-"""`nefia.Client().kv`, and what all clients of the key-value store take from a service's variables.
+"""`kv` of both clients, and what all clients of the store take from a service's variables.
 
 `nefia kv` imports this module, so it imports nothing heavy.
 """
 
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from functools import lru_cache
 from pathlib import Path
 from typing import Protocol
 
 from nefia.admin import GRANT_HINT, SOCKET_VARIABLE
+from nefia.admin.blocking import Pages, blocking, iterating
 from nefia.admin.state_dir import is_denied
 from nefia.api import kv as api
 from nefia.api.action import Consistency, Request
@@ -30,12 +31,87 @@ class Ask(Protocol):
     A write without a `request_id` gets one (`attempts.SlotAttempts`).
     """
 
-    def __call__[R](
+    async def __call__[R](
         self, request: Request[R], request_id: str | None, consistency: Consistency | None
     ) -> R: ...
 
 
-class KvClient:
+class _Store:
+    """Each function below whose `self` is one is a method of both clients (`blocking`)."""
+
+    def __init__(self, ask: Ask, environ: Mapping[str, str] | None = None) -> None:
+        self._ask = ask
+        self._environ = environ
+
+    def _term_of_write(self, term: int | None, fenced: bool) -> int | None:
+        return term_of_write(term, fenced, os.environ if self._environ is None else self._environ)
+
+
+async def get(
+    self: _Store, key: str, *, default: str | None = None, local: bool = False
+) -> KeyValue:
+    """Return a key with its value and version.
+
+    If it is missing, this raises NotFound, or returns `default` with the version 0.
+    """
+    if default is not None:
+        require_text("default", default)
+    try:
+        found = await self._ask(api.KvGet(key), None, consistency_of(local))
+    except NotFound:
+        if default is None:
+            raise
+        return KeyValue(key, default, 0)
+    return KeyValue(key, found.value, found.version)
+
+
+async def put(
+    self: _Store,
+    key: str,
+    value: str,
+    *,
+    if_version: int | None = None,
+    term: int | None = None,
+    fenced: bool = True,
+    request_id: str | None = None,
+) -> KeyValue:
+    """Store `value`, and return it with its new version."""
+    require_text("value", value)
+    put = api.KvPut(key, value, if_version, self._term_of_write(term, fenced))
+    return KeyValue(key, value, (await self._ask(put, request_id, None)).version)
+
+
+async def delete(
+    self: _Store,
+    key: str,
+    *,
+    if_version: int | None = None,
+    missing_ok: bool = False,
+    term: int | None = None,
+    fenced: bool = True,
+    request_id: str | None = None,
+) -> None:
+    """Delete a key. If it is missing, this raises NotFound unless `missing_ok` is true."""
+    delete = api.KvDelete(key, if_version, self._term_of_write(term, fenced))
+    try:
+        await self._ask(delete, request_id, None)
+    except NotFound:
+        if not missing_ok:
+            raise
+
+
+def entries(self: _Store, prefix: str = "", *, local: bool = False) -> Pages[KeyValue]:
+    """Yield the keys that begin with `prefix`, in order. They are fetched page by page."""
+
+    async def fetch(cursor: str) -> tuple[list[KeyValue], str | None]:
+        listing = api.KvList(prefix, LONG_PAGE_RECORDS, cursor)
+        page = await self._ask(listing, None, consistency_of(local))
+        return page.entries, page.cursor
+
+    return Pages(fetch)
+
+
+class KvClient(_Store):
     """The key-value store. See docs/guides/kv.md.
 
     A write carries `term`, or else `$NEFIA_TERM`, and raises LeaseLost once that term is over.
@@ -44,70 +120,19 @@ class KvClient:
     may be stale.
     """
 
-    def __init__(self, ask: Ask, environ: Mapping[str, str] | None = None) -> None:
-        self._ask = ask
-        self._environ = environ
+    get = blocking(get)
+    put = blocking(put)
+    delete = blocking(delete)
+    list = iterating(entries)
 
-    def get(self, key: str, *, default: str | None = None, local: bool = False) -> KeyValue:
-        """Return a key with its value and version.
 
-        If it is missing, this raises NotFound, or returns `default` with the version 0.
-        """
-        if default is not None:
-            require_text("default", default)
-        try:
-            found = self._ask(api.KvGet(key), None, consistency_of(local))
-        except NotFound:
-            if default is None:
-                raise
-            return KeyValue(key, default, 0)
-        return KeyValue(key, found.value, found.version)
+class AsyncKvClient(_Store):
+    """The methods of `KvClient` to await. `list` is for `async for`."""
 
-    def put(
-        self,
-        key: str,
-        value: str,
-        *,
-        if_version: int | None = None,
-        term: int | None = None,
-        fenced: bool = True,
-        request_id: str | None = None,
-    ) -> KeyValue:
-        """Store `value`, and return it with its new version."""
-        require_text("value", value)
-        put = api.KvPut(key, value, if_version, self._term_of_write(term, fenced))
-        return KeyValue(key, value, self._ask(put, request_id, None).version)
-
-    def delete(
-        self,
-        key: str,
-        *,
-        if_version: int | None = None,
-        missing_ok: bool = False,
-        term: int | None = None,
-        fenced: bool = True,
-        request_id: str | None = None,
-    ) -> None:
-        """Delete a key. If it is missing, this raises NotFound unless `missing_ok` is true."""
-        delete = api.KvDelete(key, if_version, self._term_of_write(term, fenced))
-        try:
-            self._ask(delete, request_id, None)
-        except NotFound:
-            if not missing_ok:
-                raise
-
-    def list(self, prefix: str = "", *, local: bool = False) -> Iterator[KeyValue]:
-        """Yield the keys that begin with `prefix`, in order. They are fetched page by page."""
-        cursor: str | None = ""
-        while cursor is not None:
-            page = self._ask(
-                api.KvList(prefix, LONG_PAGE_RECORDS, cursor), None, consistency_of(local)
-            )
-            yield from page.entries
-            cursor = page.cursor
-
-    def _term_of_write(self, term: int | None, fenced: bool) -> int | None:
-        return term_of_write(term, fenced, os.environ if self._environ is None else self._environ)
+    get = get
+    put = put
+    delete = delete
+    list = entries
 
 
 def require_text(name: str, value: object) -> None:

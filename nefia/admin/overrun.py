@@ -1,7 +1,8 @@
 """Ends the process of a worker whose function hangs beyond its time limit.
 
 A task waits on a socket that never answers. Its time limit fails the attempt, but Python cannot
-interrupt the function, so the worker never takes another task. Only a new process helps.
+interrupt the function, so the worker never takes another task. Only a new process helps. The same
+holds for an `async def` that blocks its event loop, or outlasts its cancellation.
 
 That is safe only where somebody starts the process again, and where it has no other job. So it is
 done only in a service that nefia knows as a worker, and only if the worker runs in the main thread.
@@ -37,6 +38,8 @@ class Overrun:
     def __init__(self, seconds: float) -> None:
         self._seconds = seconds
         self._pid = os.getpid()
+        self._calls: dict[object, tuple[str, float]] = {}
+        """The task's id and the deadline of each call that is going on, the oldest first."""
         self._task_id = ""
         self._deadline = math.inf
         self._timer = KillTimer()
@@ -45,20 +48,25 @@ class Overrun:
 
     @contextmanager
     def watching(self, task_id: str) -> Iterator[None]:
-        self._task_id = task_id
-        self._set(boot_time() + self._seconds)
+        call = object()
+        self._calls[call] = task_id, boot_time() + self._seconds
+        self._watch_oldest()
         try:
             yield
         finally:
-            self._set(math.inf)
+            del self._calls[call]
+            self._watch_oldest()
 
     def close(self) -> None:
         if os.getpid() == self._pid:
             self._is_closed.set()
             self._timer.close()
 
-    def _set(self, deadline: float) -> None:
-        if os.getpid() == self._pid:  # A child that a task has forked has no timer and no thread.
+    def _watch_oldest(self) -> None:
+        task_id, deadline = next(iter(self._calls.values()), ("", math.inf))
+        # A child that a task has forked has no timer and no thread.
+        if deadline != self._deadline and os.getpid() == self._pid:
+            self._task_id = task_id
             self._deadline = deadline
             self._timer.set(deadline + KILL_SECONDS)
 

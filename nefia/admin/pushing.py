@@ -8,7 +8,7 @@ So each batch needs a slot of its own (`attempts`), which the next call may use 
 has succeeded. The state then remembers as many batches as the largest call had, whatever the rate.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any, TypeAlias
 
@@ -38,7 +38,7 @@ BATCH_NUMBER_CHARACTERS = 13
 """The room that a request id must leave for the numbers of a batch and its part."""
 PAYLOAD_LEVELS = MAX_NESTING - LEVELS_ABOVE_JSON
 
-Send: TypeAlias = Callable[[QueuePushMany, str], PushedMany]
+Send: TypeAlias = Callable[[QueuePushMany, str], Awaitable[PushedMany]]
 """Pushes a batch under a request id, with retries."""
 
 
@@ -116,7 +116,7 @@ def _numbered[T](name: str, values: Iterable[T]) -> Iterator[tuple[int, T]]:
     return enumerate(values)
 
 
-def push_all(send: Send, tasks: Sequence[TaskParams], request_id: str) -> list[str]:
+async def push_all(send: Send, tasks: Sequence[TaskParams], request_id: str) -> list[str]:
     """Push the tasks in order, and return their ids."""
     most = MAX_REQUEST_ID_CHARACTERS - BATCH_NUMBER_CHARACTERS
     if len(request_id) > most:
@@ -124,28 +124,30 @@ def push_all(send: Send, tasks: Sequence[TaskParams], request_id: str) -> list[s
     ids: list[str] = []
     for number, batch in enumerate(_batches(tasks)):
         try:
-            for pushed in _push(send, batch, f"{request_id}/{number}"):
-                ids += [task.id for task in pushed.tasks]
+            await _push(send, batch, f"{request_id}/{number}", ids)
         except NefiaError as error:
             raise _stopped(error, ids, request_id) from error
     return ids
 
 
-def _push(
-    send: Send, batch: Sequence[TaskParams], batch_id: str, part: int = 1
-) -> Iterator[PushedMany]:
+async def _push(
+    send: Send, batch: Sequence[TaskParams], batch_id: str, ids: list[str], part: int = 1
+) -> None:
     """Push a batch, or else its halves: its keys may name tasks that are too large together.
 
-    The state remembers that refusal too, so a repeated call makes the same halves.
+    The state remembers that refusal too, so a repeated call makes the same halves. The ids of
+    the pushed tasks are added to `ids`, also if the second half fails.
     """
     try:
-        yield send(QueuePushMany(tuple(batch)), f"{batch_id}.{part}")
+        pushed = await send(QueuePushMany(tuple(batch)), f"{batch_id}.{part}")
     except TooLarge:
         if len(batch) == 1:
             raise
         half = len(batch) // 2
-        yield from _push(send, batch[:half], batch_id, 2 * part)
-        yield from _push(send, batch[half:], batch_id, 2 * part + 1)
+        await _push(send, batch[:half], batch_id, ids, 2 * part)
+        await _push(send, batch[half:], batch_id, ids, 2 * part + 1)
+    else:
+        ids += [task.id for task in pushed.tasks]
 
 
 def _batches(tasks: Sequence[TaskParams]) -> Iterator[list[TaskParams]]:

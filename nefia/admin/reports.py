@@ -11,8 +11,8 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from nefia.admin.calls import duration_of
 from nefia.admin.task_text import result_text, shortened_error
-from nefia.admin.typed_client import duration_of
 from nefia.api.queue import DROPPED, Report, Task
 from nefia.api.values import Json
 from nefia.base.errors import InvalidArgument, NefiaError

@@ -16,7 +16,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import cache, partial
 from typing import NoReturn
 
@@ -30,6 +30,9 @@ STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
 
 _forking = threading.local()
 _exiting = threading.Event()
+_stops: list[Callable[[], None]] = []
+"""Those of the async workers that run in the main thread."""
+_deferral = ExitStack()
 
 
 class _Handler:
@@ -63,6 +66,31 @@ def sigterm_deferred(stop: Callable[[], None]) -> Iterator[None]:
         _remove_handler()
         if handler.was_called:
             _exit()
+
+
+@contextmanager
+def sigterm_deferred_for_all(stop: Callable[[], None]) -> Iterator[None]:
+    """Like `sigterm_deferred`, for the blocks of one event loop. The last one to end raises."""
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    if not _stops:
+        _deferral.enter_context(sigterm_deferred(_stop_all))
+    _stops.append(stop)
+    handler = signal.getsignal(signal.SIGTERM)
+    if isinstance(handler, _Handler) and handler.was_called:
+        stop()
+    try:
+        yield
+    finally:
+        _stops.remove(stop)
+        if not _stops:
+            _deferral.close()
+
+
+def _stop_all() -> None:
+    for stop in _stops:
+        stop()
 
 
 @contextmanager

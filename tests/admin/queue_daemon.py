@@ -23,7 +23,8 @@ class QueueDaemon(FakeDaemon):
     """Time stands still, unless the test moves `driver`. A claim hardly waits."""
 
     def __init__(self, state_dir: Path) -> None:
-        actions = dict.fromkeys(("queue_exchange", "queue_extend", "queue_ack"), self._perform)
+        names = ("queue_push", "queue_exchange", "queue_extend", "queue_ack")
+        actions = dict.fromkeys(names, self._perform)
         super().__init__(state_dir, is_exact=True, queue_get=self._get, **actions)
         self.driver = at_level()
         self.lock = threading.Lock()

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 import nefia
-from nefia.admin import courier, held_tasks, kept_connections, reports, typed_client
+from nefia.admin import calls, courier, held_tasks, kept_connections, reports
 from nefia.admin.held_tasks import HeldTasks
 from nefia.admin.reports import AttemptFailed, Outcome
 from nefia.api import queue as api
@@ -87,7 +87,7 @@ def test_an_error_without_room_is_shortened_and_then_given_up(short, sent):
 
 @pytest.fixture
 def daemon(tmp_path, monkeypatch):
-    monkeypatch.setattr(typed_client, "RETRY_SECONDS", 0.001)
+    monkeypatch.setattr(calls, "RETRY_SECONDS", 0.001)
     with QueueDaemon(tmp_path) as daemon:
         yield daemon
         kept_connections.close_idle()

@@ -3,7 +3,8 @@
 import pytest
 
 import nefia
-from nefia.admin import kept_connections, pushing, typed_client
+from nefia.admin import calls, kept_connections, pushing
+from nefia.admin.blocking import finished
 from nefia.api.queue import PushedMany, TaskParams
 from nefia.api.values import Json
 from nefia.state import limits
@@ -12,7 +13,7 @@ from tests.admin.real_queue import queue_in
 
 @pytest.fixture(autouse=True)
 def _short_pauses_and_no_leftovers(monkeypatch):
-    monkeypatch.setattr(typed_client, "RETRY_SECONDS", 0.01)
+    monkeypatch.setattr(calls, "RETRY_SECONDS", 0.01)
     yield
     kept_connections.close_idle()
 
@@ -131,14 +132,14 @@ def test_a_batch_ends_at_its_size():
     """A refused batch is halved, so only the batches show whether they were too large."""
     sent = []
 
-    def send(batch, _):
+    async def send(batch, _):
         sent.append(len(batch.tasks))
         return PushedMany([], changed=True)
 
     # Four payloads would fit, but not with their keys.
     quarter = "x" * (pushing.BATCH_CHARACTERS // 4 - 20)
     tasks = pushing.tasks_of([quarter] * 7, ["k" * 20] * 7, TaskParams(Json.of(None)))
-    pushing.push_all(send, tasks, "r")
+    finished(pushing.push_all(send, tasks, "r"))
     assert sent == [3, 3, 1]
 
 

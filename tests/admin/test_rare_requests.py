@@ -8,6 +8,7 @@ import pytest
 
 from nefia.admin import SERVICE_SOCKET_NAME, client, pushing, termination
 from nefia.admin.actions.table import COMMANDS
+from nefia.admin.blocking import finished
 from nefia.admin.parser import parse_request
 from nefia.admin.protocol import AdminRequest
 from nefia.admin.worker_gate import WorkerGate
@@ -73,13 +74,13 @@ async def test_an_action_without_a_rule_for_its_grant_is_refused(monkeypatch):
 
 
 def test_a_single_task_that_is_too_large_is_not_halved():
-    def send(request, request_id):
+    async def send(request, request_id):
         sizes.append(len(request.tasks))
         raise TooLarge("it is too large")
 
     sizes = []
     with pytest.raises(TooLarge):
-        list(pushing._push(send, [QueuePush(Json.of(1))] * 4, "batch"))
+        finished(pushing._push(send, [QueuePush(Json.of(1))] * 4, "batch", []))
     assert sizes == [4, 2, 1]
 
 

@@ -16,7 +16,7 @@ import pytest
 import trio
 
 import nefia
-from nefia.admin import kept_connections, server, typed_client
+from nefia.admin import calls, kept_connections, server, typed_client
 from nefia.admin.attempts import SLOTS, IdleSlots
 from nefia.admin.client import AdminClient
 from nefia.testing import Store
@@ -27,7 +27,7 @@ FOUND = WRITTEN | {"value": "1"}
 
 @pytest.fixture(autouse=True)
 def _short_pauses_and_no_leftovers(monkeypatch):
-    monkeypatch.setattr(typed_client, "RETRY_SECONDS", 0.01)
+    monkeypatch.setattr(calls, "RETRY_SECONDS", 0.01)
     SLOTS.retire_all()
     SLOTS.give_back(SLOTS.borrow())  # A slot's first write would go without it.
     yield
@@ -107,7 +107,7 @@ def test_the_queue_and_the_sessions_share_that_connection(client, tmp_path):
 
 def test_a_short_failover_costs_a_short_pause(client, tmp_path, monkeypatch):
     slept = []
-    monkeypatch.setattr(typed_client, "RETRY_SECONDS", 0.2)
+    monkeypatch.setattr(calls, "RETRY_SECONDS", 0.2)
     monkeypatch.setattr(typed_client.time, "sleep", slept.append)
     with daemon_in(tmp_path, kv_put=in_turn(*[nefia.NoLeader("none")] * 15, WRITTEN)):
         client.kv.put("a", "1")
@@ -309,7 +309,7 @@ def test_greenlets_and_their_threads_share_the_connections(client, tmp_path):
 
 
 def test_a_wait_for_the_daemon_is_logged_once(client, tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr(typed_client, "QUIET_SECONDS", 0.02)
+    monkeypatch.setattr(calls, "QUIET_SECONDS", 0.02)
     client.timeout = 0.3
     with caplog.at_level(logging.WARNING, "nefia.client"):
         for _ in range(2):

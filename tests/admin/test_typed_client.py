@@ -6,7 +6,7 @@ import threading
 import pytest
 
 import nefia
-from nefia.admin import courier, reports, typed_client
+from nefia.admin import calls, courier, reports
 from tests.cli.fake_daemon import FakeDaemon, sent
 from tests.waiting import until
 
@@ -17,7 +17,7 @@ ANSWER = {"task": TASK, "changed": True}
 
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch):
-    monkeypatch.setattr(typed_client, "RETRY_SECONDS", 0.01)
+    monkeypatch.setattr(calls, "RETRY_SECONDS", 0.01)
     monkeypatch.setattr(courier, "PAUSE_SECONDS", 0.01)
 
 

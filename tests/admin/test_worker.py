@@ -88,23 +88,6 @@ def test_work_that_a_wrapper_has_deferred_is_not_acknowledged(client, tmp_path, 
     assert sent(daemon, "queue_ack") == []
 
 
-def test_the_guides_async_program(client, tmp_path):
-    text = program("docs/guides/queue.md", "async_worker.py")
-    claimed = {"task": TASK | {"payload": {"number": 7}}}
-    argv = [sys.executable, "-c", text, str(client.socket), "squares"]
-    with (
-        FakeDaemon(tmp_path, **USUAL | {"queue_claim": claimed}) as daemon,
-        subprocess.Popen(argv, stderr=subprocess.DEVNULL) as process,
-    ):
-        try:
-            acks = until(lambda: sent(daemon, "queue_ack"), "a task is done")
-            process.send_signal(signal.SIGINT)
-            process.wait(30)
-        finally:
-            process.kill()
-    assert json.loads(acks[0].result.text) == {"squared": 49}
-
-
 def test_the_guides_worker_may_use_a_process_pool(client, tmp_path):
     """The pool's processes import the program again, and must not become workers."""
     in_a_pool = """\

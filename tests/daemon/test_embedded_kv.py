@@ -29,8 +29,9 @@ class Node:
 
 @pytest.mark.parametrize("name", [each for each in vars(KvClient) if not each.startswith("_")])
 def test_it_has_the_methods_of_the_blocking_client(name):
-    embedded = inspect.signature(getattr(EmbeddedKv, name))
-    assert embedded.parameters == inspect.signature(getattr(KvClient, name)).parameters
+    _, *embedded = inspect.signature(getattr(EmbeddedKv, name)).parameters.values()
+    _, *blocking = inspect.signature(getattr(KvClient, name)).parameters.values()
+    assert embedded == blocking
 
 
 @pytest.mark.parametrize("value", [0, b"0", Decimal(0)])

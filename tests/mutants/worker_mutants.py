@@ -23,7 +23,7 @@ WORKER_MUTANTS = (
     _mutant(
         "an awaitable is acknowledged",
         WORKER,
-        "if mistake := _deferred_work(result):",
+        "if mistake := deferred_work(result):",
         "if False:",
         "tests/admin/test_worker.py::test_work_that_a_wrapper_has_deferred_is_not_acknowledged",
     ),

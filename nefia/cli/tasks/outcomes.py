@@ -6,8 +6,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import asdict
 
 from nefia.admin.attempts import TRANSIENT
+from nefia.admin.calls import FIRST_POLL_SECONDS, MAX_POLL_SECONDS
 from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, Answer
-from nefia.admin.typed_client import FIRST_POLL_SECONDS, MAX_POLL_SECONDS
 from nefia.api.queue import OneTask, QueueGet, Task, evicted_success
 from nefia.base.errors import EXIT_FAILED, NefiaError, NotFound, OutcomeUnknown, Overloaded
 from nefia.base.text import format_instant, listed
