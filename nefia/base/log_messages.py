@@ -202,6 +202,7 @@ MESSAGES = {
     "stray_unit_stopped": "Stopped a systemd unit that ran on this node without the lease.",
     "stray_unit_runs": "Could not stop a systemd unit that runs on this node without the lease.",
     "units_not_gated": "Could not make the systemd units depend on the lease.",
+    "open_files_unknown": "Could not find out to which files a systemd unit writes.",
     # The guard and fencing.
     "guard_started": "Started the guard.",
     "guard_found": "Connected to a running guard.",

@@ -189,6 +189,14 @@ class AskTail(_Message, frozen=True, tag="ask_tail"):
     count: int
 
 
+class AskOpenFiles(_Message, frozen=True, tag="ask_open_files"):
+    """Ask for the files that a unit holds open for writing, outside the `allowed` paths."""
+
+    seq: int
+    unit: str
+    allowed: tuple[str, ...]
+
+
 ToGuard: TypeAlias = (
     Configure
     | Recipients
@@ -202,6 +210,7 @@ ToGuard: TypeAlias = (
     | Fence
     | Ask
     | AskTail
+    | AskOpenFiles
 )
 
 
@@ -240,6 +249,14 @@ class TailPart(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
     """Entries between `after` and these are left out."""
 
 
+class OpenFile(Struct, frozen=True, array_like=True, gc=False):
+    """A file that `AskOpenFiles` has found. Its name need not be UTF-8."""
+
+    path: bytes
+    directory: bytes
+    """The directory that probably has all of the program's files."""
+
+
 class Answered(_Message, frozen=True, tag="answered"):
     """The answer to the request with the same `seq`."""
 
@@ -248,6 +265,8 @@ class Answered(_Message, frozen=True, tag="answered"):
     """Empty on success."""
     tail: TailPart | None = None
     """The answer to `AskTail`, unless this guard has never run the service."""
+    open_files: tuple[OpenFile, ...] = ()
+    """The answer to `AskOpenFiles`."""
 
 
 class Pledged(_Message, frozen=True, tag="pledged"):

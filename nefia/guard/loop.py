@@ -20,7 +20,7 @@ from nefia.base.commitment import SECRET_BYTES
 from nefia.base.errors import NefiaError
 from nefia.config import ServiceConfig
 from nefia.config.queue_worker import planned_stop_seconds
-from nefia.guard import lock_threads, sandbox
+from nefia.guard import lock_threads, open_files, sandbox
 from nefia.guard.commands import IN_BACKGROUND, describe_exit
 from nefia.guard.connection import DaemonConnection, DaemonGone, has_ended, pidfd_of_peer
 from nefia.guard.effects import (
@@ -48,6 +48,7 @@ from nefia.guard.ipc import (
     VERSION,
     Answered,
     Ask,
+    AskOpenFiles,
     AskTail,
     Begin,
     Configure,
@@ -59,6 +60,7 @@ from nefia.guard.ipc import (
     GuardHello,
     GuardMessageMalformed,
     Interrupt,
+    OpenFile,
     PlanStatus,
     Recipients,
     Renew,
@@ -76,10 +78,11 @@ from nefia.guard.kinds.factory import (
     removal_of,
     with_abandoned,
 )
+from nefia.guard.kinds.systemd import processes_of
 from nefia.guard.lifecycle import ServiceSpec
 from nefia.guard.logger import GuardLog
 from nefia.guard.output.reader import OutputReader
-from nefia.guard.plan import Plan
+from nefia.guard.plan import KernelLock, Plan
 from nefia.guard.processes import CLOSED, Child, Children
 from nefia.guard.state_machine import TenureMachine
 from nefia.guard.watchdog import Watchdog
@@ -90,6 +93,8 @@ MAX_ROUNDS = 64
 """The rounds of effects that are performed before other events get their turn."""
 MAX_EFFECTS_SECONDS = 0.02
 """The same limit in time: adding a thousand addresses must not delay a renewal."""
+MAX_LOOKS = 256
+"""The most looks at units' files that wait for their turn, as behind one that hangs."""
 MAX_SIGNALS_AT_ONCE = 4096
 SIGNALS = (signal.SIGCHLD, signal.SIGTERM, signal.SIGHUP, signal.SIGINT)
 
@@ -130,6 +135,9 @@ class GuardLoop:
         self._watch(self._timer.fd, self._timer.clear)
         self._calls = lock_threads.PendingCalls()
         self._watch(self._calls.fd, self._calls.collect)
+        self._looks = lock_threads.PendingCalls()
+        """They belong to no service's run, so no stop waits for them."""
+        self._watch(self._looks.fd, self._looks.collect)
         self._output = output
         self._watch(output.fd, output.work)
         self._signals = _signal_pipe()
@@ -302,9 +310,27 @@ class GuardLoop:
             case AskTail(seq, name, after, count):
                 tail = self._output.tail_of(name)
                 self._send(Answered(seq, "", tail.newest(after, count) if tail else None))
+            case AskOpenFiles():
+                self._look_at_open_files(message)
             case _:
                 assert_never(message)
         self._perform_effects()
+
+    def _look_at_open_files(self, ask: AskOpenFiles) -> None:
+        asker = self._daemon
+        found: list[OpenFile] = []
+
+        def look() -> None:
+            found.extend(open_files.written_outside(processes_of(ask.unit), ask.allowed))
+
+        def answer(error: str) -> None:
+            if self._daemon is asker:  # The next daemon has its own numbers.
+                self._send(Answered(ask.seq, error, open_files=tuple(found)))
+
+        if len(self._looks.runs) >= MAX_LOOKS:
+            answer("too many looks are waiting")
+        else:
+            self._looks.submit(KernelLock.PROCESSES, ask.seq, partial(_try, look), answer)
 
     def _configure(
         self, seq: int, services: Sequence[ServiceConfig], unfinished: Sequence[Start]

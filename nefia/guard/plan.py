@@ -24,6 +24,8 @@ class KernelLock(Enum):
     """The RTNL lock, which most requests about links, addresses and routes take."""
     DISK = "disk"
     """Reading a file waits for as long as its disk does not answer."""
+    PROCESSES = "processes"
+    """A look at another process's files waits for its exec, and for each of their disks."""
 
 
 @frozen

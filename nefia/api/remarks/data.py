@@ -4,6 +4,7 @@ import shlex
 
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import Fault, Impact, Notice
+from nefia.base.text import listed
 
 AFTER_RECOVERY = (
     "A service with data or shared_data waits until you run this on the server that has its newest "
@@ -121,6 +122,43 @@ class DataLeft(DataFault, tag="data_left"):
             "declare that directory as before. Or stop the service, copy the data to its new "
             "place, and run nefia data accept with the new nefia.yaml; --accept-loss gives the "
             "data up instead"
+        )
+
+
+class DataUndeclared(Fault, tag="data_undeclared"):
+    """A unit holds a file open for writing, outside the directories that its service declares.
+
+    The unit goes on, but a push that changes it fails, and a switchover is refused.
+    """
+
+    headline = "service {service} would lose data in a failover"
+    says = (
+        "{service} does not declare {directories}, where it writes {file}, so another node would "
+        "start it without those files"
+    )
+    remedy = (
+        "Declare the directory in the service's `data`, or in `accept_local_data` if its files may "
+        "be lost. If they belong on a share, the program's own configuration has to name that."
+    )
+    scope = "cluster"
+    service: Public[str]
+    directories: tuple[str, ...]
+    file: str
+    """One of the files."""
+    shares: tuple[str, ...]
+    """The service's `shared_data`."""
+
+    def advised(self) -> str:
+        otherwise = "If those files may be lost, add their directory to accept_local_data instead"
+        if self.shares:
+            return (
+                f"name {listed(self.shares)} in the program's own configuration, list that file "
+                "in files:, and push. If the share lacks the data, first stop the program and copy "
+                f"it (docs/guides/data.md). {otherwise}"
+            )
+        return (
+            "add that to the service's data: on the server that has it, and run nefia data accept "
+            f"and nefia config push there. {otherwise}"
         )
 
 

@@ -30,7 +30,7 @@ LOOK_SECONDS = 1.0
 @click.option(
     "--force",
     is_flag=True,
-    help="Move even if the new leader has other settings, or another version of a script.",
+    help="Move even if the new leader has other settings or scripts, or lacks undeclared data.",
 )
 @reason_option
 @changing

@@ -138,6 +138,11 @@ def units_of(guard: int) -> list[str]:
     return found
 
 
+def processes_of(name: str) -> list[int]:
+    """Return the processes of a unit, or none without cgroup v2."""
+    return _Unit(name).processes()
+
+
 def kill_unit(name: str) -> None:
     """Kill a unit in place of its guard, so that it cannot restart. Raises OSError."""
     unit = _named(name)
@@ -375,6 +380,10 @@ class _Unit:
     def is_present(self) -> bool:
         group = self._find_cgroup()
         return group is not None and cgroups.is_populated(group)
+
+    def processes(self) -> list[int]:
+        group = self._find_cgroup()
+        return cgroups.members(group) if group else []
 
     def remove_files(self) -> None:
         scripts = (self.kill_script, self._stop_script)

@@ -11,6 +11,7 @@ from nefia.api.cluster import ServiceChanged
 from nefia.api.history import Drained, Happening, ServiceSwitched, SwitchoverCalledOff, Undrained
 from nefia.api.members import Changed, Transferred
 from nefia.api.remarks import causes
+from nefia.api.remarks.data import DataUndeclared
 from nefia.base.errors import CannotServe, Conflict, NefiaError, NotMember
 from nefia.base.text import listed
 from nefia.node.cluster import followers
@@ -58,6 +59,7 @@ class PlacementRequests:
             return Transferred(to, self._replica.raft.term)
         self._require_no_data()
         if not force:
+            self.require_declared_data()
             to = await self.require_same_code(to)
         has_chosen = False
 
@@ -114,9 +116,21 @@ class PlacementRequests:
                 reason="pinned_data",
             )
 
+    def require_declared_data(self) -> None:
+        """Raise CannotServe if a service has data here of which the cluster knows nothing."""
+        for service in self._transfers.services().status():
+            for each in service.detail.remarks if service.detail else ():
+                if each.code == DataUndeclared.code():
+                    raise CannotServe(
+                        each.message,
+                        hint="do that first. To move without those files, add --force",
+                        reason="pinned_data",
+                    )
+
     async def _require_drainable(self, node_id: str) -> None:
         if node_id == self._replica.raft.node_id and node_id not in self.drains():
             self._require_no_data()
+            self.require_declared_data()
             await self.require_same_code()
 
     async def cancel_transfer(self, reason: str) -> Changed:

@@ -9,6 +9,7 @@ from collections.abc import Collection, Sequence
 
 from attrs import frozen
 
+from nefia.api.remarks.data import DataUndeclared
 from nefia.api.remarks.units import UnitNotReloaded
 from nefia.api.services import ServiceStatus
 
@@ -26,10 +27,17 @@ class Verdict:
 
 
 class Judge:
-    """Watches one trial on one leader. The next leader's judge begins afresh."""
+    """Watches one trial on one leader. The next leader's judge begins afresh.
 
-    def __init__(self, changed: Collection[str]) -> None:
+    The way back from a failed version only has to serve as before, even with undeclared data.
+    """
+
+    def __init__(self, changed: Collection[str], *, is_way_back: bool = False) -> None:
         self._changed = changed
+        self._fatal = {UnitNotReloaded.code()}
+        """The codes of the remarks with which a running service fails the version."""
+        if not is_way_back:
+            self._fatal.add(DataUndeclared.code())
         self._seen_at = math.inf
         self._ready_since = math.inf
         self._stalled_seconds = 0.0
@@ -40,7 +48,7 @@ class Judge:
         tried = [each for each in services if each.name in self._changed and each.wanted]
         if not tried:
             return Verdict()
-        if errors := [f"{each.name}: {why}" for each in tried if (why := _failure(each))]:
+        if errors := [f"{it.name}: {why}" for it in tried if (why := _failure(it, self._fatal))]:
             return Verdict("; ".join(errors))
         if awaited := awaited_among(tried):
             return self.wait(now, stalled_by="" if any(map(_progresses, services)) else awaited)
@@ -74,11 +82,11 @@ def awaited_among(services: Sequence[ServiceStatus]) -> str:
     return ""
 
 
-def _failure(service: ServiceStatus) -> str:
+def _failure(service: ServiceStatus, fatal: Collection[str]) -> str:
     """A stopped service may still show the failures of an earlier tenure."""
     if service.state == "running":
         remarks = service.detail.remarks if service.detail else ()
-        return next((it.message for it in remarks if it.code == UnitNotReloaded.code()), "")
+        return next((it.message for it in remarks if it.code in fatal), "")
     if service.failures and service.state != "stopped" and not service.awaits_jobs:
         return service.error or "it has failed"
     return ""

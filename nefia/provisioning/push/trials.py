@@ -96,7 +96,7 @@ class TrialKeeper(VersionSource):
         return verdict
 
     async def _judge(self, trial: Trial) -> Verdict | None:
-        judge = Judge(trial.services)
+        judge = Judge(trial.services, is_way_back=bool(trial.replaces))
         while self._if_open(trial.version):
             if verdict := self._look(judge, trial.version):
                 return verdict

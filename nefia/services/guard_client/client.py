@@ -40,6 +40,7 @@ from nefia.config import ServiceConfig
 from nefia.guard.identity import identity_of
 from nefia.guard.ipc import (
     Ask,
+    AskOpenFiles,
     AskTail,
     Begin,
     Configure,
@@ -51,6 +52,7 @@ from nefia.guard.ipc import (
     Gone,
     GuardMessageMalformed,
     LeaseHeld,
+    OpenFile,
     Over,
     Pledged,
     Recipients,
@@ -226,6 +228,12 @@ class GuardClient:
     async def tail(self, name: str, after: int, count: int) -> TailPart | None:
         answer = await self._connected().answer_to(lambda seq: AskTail(seq, name, after, count))
         return answer.tail
+
+    async def open_files(self, unit: str, allowed: tuple[str, ...]) -> tuple[OpenFile, ...]:
+        answer = await self._connected().answer_to(lambda seq: AskOpenFiles(seq, unit, allowed))
+        if answer.error:
+            _log.warning("open_files_unknown", unit=unit, error=answer.error)
+        return answer.open_files
 
     def remarks(self) -> list[Remark]:
         of_projects = self._projects.remarks() if self._projects else []

@@ -45,6 +45,7 @@ from nefia.services.former_variables import mask_of
 from nefia.services.guarded.failed_stops import FailedStops
 from nefia.services.guarded.hook_script import build_hook_script
 from nefia.services.guarded.promotions import Promotions
+from nefia.services.guarded.unit_writes import Looker, UnitWrites
 from nefia.services.interface import Remains, Tenure
 from nefia.services.phases import OPERATOR_RESTARTS, OPERATOR_STOPS
 lazy from nefia.services.compose.keeper import ProjectKeeper
@@ -57,7 +58,7 @@ STARTS = ("migrate", "before_start", "run", "on_promote", "config")
 """The keys whose scripts make up a running service. Those of checks are read at each check."""
 
 
-class GuardLink(Protocol):
+class GuardLink(Looker, Protocol):
     """The part of `GuardClient` that its services use."""
 
     state_dir: Path
@@ -75,8 +76,6 @@ class GuardLink(Protocol):
     def send(self, message: ToGuard) -> None: ...
     def forget(self, name: str) -> None: ...
     async def over(self) -> None: ...
-    def now(self) -> float: ...
-    async def sleep(self, seconds: float) -> None: ...
 
 
 class ExternalService[C: ServiceConfig]:
@@ -429,6 +428,10 @@ class UnitService(ExternalService[SystemdConfig]):
     _is_outdated = False
     """Its files have changed, and the reload has failed."""
 
+    def __init__(self, config: SystemdConfig, guard: GuardLink) -> None:
+        super().__init__(config, guard)
+        self._writes = UnitWrites(guard, lambda: self.config)
+
     async def _start(self, start: Start) -> str:
         self._is_outdated = False
         began = self._guard.now()
@@ -446,7 +449,10 @@ class UnitService(ExternalService[SystemdConfig]):
         return f"{unit} says: {cause}" if cause else error
 
     async def _monitor(self) -> None:
-        self.has_failed(await self._guard.units.end_of(self.config.unit))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._writes.watch)
+            self.has_failed(await self._guard.units.end_of(self.config.unit))
+            nursery.cancel_scope.cancel()
 
     def runs_once(self) -> bool:
         return self._guard.units.may_be_oneshot(self.config.unit)
@@ -485,6 +491,9 @@ class UnitService(ExternalService[SystemdConfig]):
         return why_not
 
     def status(self) -> ServiceDetail:
+        detail = super().status()
         if self._is_outdated:
-            return super().status().with_remarks(UnitNotReloaded(self.config.unit))
-        return super().status()
+            detail = detail.with_remarks(UnitNotReloaded(self.config.unit))
+        if self._writes.fault:
+            detail = detail.with_remarks(self._writes.fault)
+        return detail

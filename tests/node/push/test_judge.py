@@ -4,6 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from nefia.api.remarks.data import DataUndeclared
 from nefia.api.remarks.units import UnitNotReloaded
 from nefia.api.services import BEFORE_START_RUNS, ServiceDetail, ServiceStatus
 from nefia.config.push.store import Version
@@ -23,9 +24,9 @@ def crashed(name="web"):
     return service("waiting", name=name, error=CRASH, failures=1)
 
 
-def judged(services_at, changed=("web",)):
+def judged(services_at, changed=("web",), **options):
     """Return the second of the verdict, and its error."""
-    judge = Judge(changed)
+    judge = Judge(changed, **options)
     for now in range(1000):
         if verdict := judge.see(services_at(now), now):
             return now, verdict.error
@@ -60,6 +61,13 @@ def test_a_late_failure_fails_the_version(before, seconds):
 def test_a_unit_that_has_refused_its_files_fails_the_version():
     detail = ServiceDetail().with_remarks(UnitNotReloaded("haproxy.service"))
     assert "haproxy.service" in judged(lambda now: [service("running", detail=detail)])[1]
+
+
+def test_a_unit_with_undeclared_data_fails_a_version_but_not_the_way_back():
+    fault = DataUndeclared("web", ("/var/lib/web",), "/var/lib/web/rows", shares=())
+    services = [service("running", detail=ServiceDetail().with_remarks(fault))]
+    assert "/var/lib/web" in judged(lambda now: services)[1]
+    assert judged(lambda now: services, is_way_back=True) == (STEADY_SECONDS, "")
 
 
 def test_a_container_that_has_crashed_once_must_recover():

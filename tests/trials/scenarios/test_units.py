@@ -36,7 +36,8 @@ def test_only_the_leader_runs_postgresql(site: Site, hub: ManualHub):
     for machine in site.powered:
         assert f"{server}.service" in machine.type(CHECK, fails=True)
 
-    main = f"  - {{name: main, kind: systemd, accept_local_data: [], unit: {server}}}\n"
+    keys = f"unit: {server}, accept_local_data: [/var/lib/postgresql]"
+    main = f"  - {{name: main, kind: systemd, {keys}}}\n"
     edit(first, "  - {name: db,", main + "  - {name: db,")
     assert server not in first.type("nefia config check")
     first.type(PUSH)
