@@ -2,6 +2,7 @@
 
     python -m benchmarks.compare [--only nefia,etcd-follower:64] [--commit COMMIT]...
     python -m benchmarks.compare --only queues [--queues nefia,huey] [--workers 1,4] [--task-ms 0]
+    python -m benchmarks.compare --only concurrency [--concurrent nefia,taskiq] [--tasks 30000]
     python -m benchmarks.compare --only sustained [--cases plain,100] [--limit-mib 224] [--fills 10]
 
 nefia gets what its own clients send, with `forward` and a request id, and its nodes use mTLS.
@@ -13,7 +14,8 @@ Left alone it would take none, since a run is short.
 
 The second table divides rates of the same round, which cancels most of a machine's drift. `python`
 adds a table of what the store's calls cost with the real Python clients (`python_clients`),
-and `queues` a table of task queues (`queues`). `nox -s compare -- OPTIONS` installs their packages.
+`queues` a table of task queues (`queues`), and `concurrency` one of many pushes and tasks at once
+(`concurrency`). `nox -s compare -- OPTIONS` installs their packages.
 `sustained` runs only if it is named, since each of its cases takes ten minutes or more.
 """
 
@@ -32,7 +34,7 @@ from typing import TypeAlias
 
 from attrs import frozen
 
-from benchmarks import python_clients, queues, sustained
+from benchmarks import concurrency, python_clients, queues, sustained
 from benchmarks.measure import (
     CHANGES,
     Cluster,
@@ -56,9 +58,10 @@ PAYLOAD_BYTES = 256
 WARM_UP = LoadPlan(in_flight=8, count=1_000, seconds=1.0)
 IN_FLIGHT = (1, 64)
 """The runs of a system that is named without a number."""
-DEFAULT = "nefia,nefia-follower,release,etcd,etcd-follower,hashicorp,python,queues"
+DEFAULT = "nefia,nefia-follower,release,etcd,etcd-follower,hashicorp,python,queues,concurrency"
 PYTHON = "python"
 QUEUES = "queues"
+CONCURRENCY = "concurrency"
 SUSTAINED = "sustained"
 
 Results: TypeAlias = Mapping[int, Mapping[str, Sequence[Figures]]]
@@ -194,6 +197,14 @@ def add_queue_options(parser: argparse.ArgumentParser) -> None:
     add("--workers", type=numbers, default=[1, 4])
     add("--task-ms", type=numbers, default=[0, 10])
     add("--run-seconds", type=float, default=1.0, help="for which the workers are timed")
+    add = parser.add_argument_group(CONCURRENCY).add_argument
+    add(
+        "--concurrent",
+        type=lambda text: text.split(","),
+        default=list(concurrency.SYSTEMS),
+        help=f"some of {', '.join(concurrency.SYSTEMS)}",
+    )
+    add("--tasks", type=positive, default=30_000, help="that are pushed and then done")
     add = parser.add_argument_group(SUSTAINED).add_argument
     add(
         "--cases",
@@ -218,8 +229,8 @@ def main() -> None:
         type=selection,
         default=DEFAULT,
         metavar="SYSTEM[:IN_FLIGHT],...",
-        help=f"some of {', '.join(SYSTEMS)}, {PYTHON}, {QUEUES}, {SUSTAINED}, or a commit of "
-        f"--commit; by default {DEFAULT}",
+        help=f"some of {', '.join(SYSTEMS)}, {PYTHON}, {QUEUES}, {CONCURRENCY}, {SUSTAINED}, "
+        f"or a commit of --commit; by default {DEFAULT}",
     )
     parser.add_argument("--commit", action="append", default=[], help="measure this one too")
     parser.add_argument("--no-snapshot", action="store_true", help="ask nefia for no snapshots")
@@ -227,14 +238,18 @@ def main() -> None:
     add_queue_options(parser)
     options = parser.parse_args()
     systems = SYSTEMS | {commit: nefia_at(commit) for commit in options.commit}
-    require_known(parser, options.only, [*systems, PYTHON, QUEUES, SUSTAINED])
+    require_known(parser, options.only, [*systems, PYTHON, QUEUES, CONCURRENCY, SUSTAINED])
     require_known(parser, options.cases, sustained.CASES)
     if options.fills < 2:
         parser.error("--fills must be at least 2, since the first fill is not timed")
     require_known(parser, options.queues, queues.SYSTEMS)
+    require_known(parser, options.concurrent, concurrency.SYSTEMS)
+    if options.tasks < 2 * concurrency.CONCURRENCY:
+        parser.error(f"--tasks must be at least {2 * concurrency.CONCURRENCY}")
     chosen: dict[str, set[int]] = dict(options.only)
     wants_python = bool(chosen.pop(PYTHON, None))
     wants_queues = bool(chosen.pop(QUEUES, None))
+    wants_concurrency = bool(chosen.pop(CONCURRENCY, None))
     wants_sustained = bool(chosen.pop(SUSTAINED, None))
     for commit in options.commit:
         chosen.setdefault(commit, set(IN_FLIGHT))
@@ -252,18 +267,26 @@ def main() -> None:
         print(python_clients.calls_table(python_clients.measure(options.directory, options.rounds)))
     if wants_queues:
         compare_queues(options)
+    if wants_concurrency:
+        names = installed(options.concurrent, concurrency.SYSTEMS)
+        print(concurrency.compare(names, options.tasks, options.rounds, options.directory))
     if wants_sustained:
         plan = sustained.Plan(options.limit_mib, options.fills, options.sustained_workers)
         print(sustained.compare(options.cases, plan, options.directory))
 
 
-def compare_queues(options: argparse.Namespace) -> None:
+def installed[Q](wanted: Sequence[str], systems: Mapping[str, queues.System[Q]]) -> list[str]:
     names = []
-    for name in options.queues:
-        if missing := queues.SYSTEMS[name].missing():
+    for name in wanted:
+        if missing := systems[name].missing():
             print(f"Without {name}: {missing}\n")
         else:
             names.append(name)
+    return names
+
+
+def compare_queues(options: argparse.Namespace) -> None:
+    names = installed(options.queues, queues.SYSTEMS)
     plan = queues.Plan(options.workers, options.task_ms, options.run_seconds)
     print(queues.compare(names, plan, options.rounds, options.directory))
 

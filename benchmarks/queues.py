@@ -52,6 +52,9 @@ def nefia_socket(directory: Path, *, of_follower: bool = False) -> Iterator[str]
         yield str((cluster.follower if of_follower else cluster.leader).socket)
 
 
+nefia_follower_socket = partial(nefia_socket, of_follower=True)
+
+
 @contextmanager
 def redis_url(directory: Path) -> Iterator[str]:
     with RedisServer(directory) as server:
@@ -59,10 +62,10 @@ def redis_url(directory: Path) -> Iterator[str]:
 
 
 @frozen
-class System:
+class System[Q]:
     title: str
     package: str
-    queue: type[TaskQueue]
+    queue: type[Q]
     start: Callable[[Path], AbstractContextManager[str]] = redis_url
     """Starts the servers in the given directory, and gives their address."""
 
@@ -73,10 +76,10 @@ class System:
         return RedisServer.missing() if self.start is redis_url else ""
 
 
-SYSTEMS = {
+SYSTEMS: dict[str, System[TaskQueue]] = {
     "nefia": System("nefia", "nefia", task_queues.Nefia, nefia_socket),
     "nefia-follower": System(
-        "nefia, on a follower", "nefia", task_queues.Nefia, partial(nefia_socket, of_follower=True)
+        "nefia, on a follower", "nefia", task_queues.Nefia, nefia_follower_socket
     ),
     "celery": System("Celery", "celery", task_queues.Celery),
     "dramatiq": System("Dramatiq", "dramatiq", task_queues.Dramatiq),
@@ -134,7 +137,7 @@ def push_singly(kind: type[TaskQueue], address: str, path: str, seconds: float) 
 class Site:
     """One system's servers, with a producer and a growing number of workers."""
 
-    def __init__(self, system: System, directory: Path, stack: ExitStack) -> None:
+    def __init__(self, system: System[TaskQueue], directory: Path, stack: ExitStack) -> None:
         self._place = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=directory)))
         self._queue = system.queue, stack.enter_context(system.start(self._place))
         self._producer = stack.enter_context(_processes.Pool(1))
@@ -207,7 +210,7 @@ class Site:
         return starts
 
 
-def one_round(system: System, plan: Plan, directory: Path) -> dict[str, float]:
+def one_round(system: System[TaskQueue], plan: Plan, directory: Path) -> dict[str, float]:
     """Return the figures by their column."""
     rates = {}
     with ExitStack() as stack:
