@@ -8,6 +8,7 @@ A *batch* is the requests that one connection has in flight. An event loop has a
 time, and further requests wait. So 10,000 calls at once do not use up the daemon's connections.
 """
 
+import os
 import time
 from collections import deque
 from collections.abc import Hashable, Sequence
@@ -17,6 +18,7 @@ from functools import partial
 from itertools import count
 from typing import Any
 
+from nefia.admin import SOCKET_NAME
 from nefia.admin.client import READ_CHUNK_BYTES, AdminClient, encode_request, result_in, unanswered
 from nefia.admin.event_loops import EventLoop
 from nefia.admin.kept_connections import MAX_IDLE, KeptConnection, not_sent
@@ -25,9 +27,11 @@ from nefia.api.values import from_json
 from nefia.base.errors import NefiaError, OutcomeUnknown
 
 MAX_BATCHES = MAX_IDLE
-BATCH_REQUESTS = 16
-"""The workers' socket performs one request of a connection at a time. So 64 requests share more
-commits as four batches than as one."""
+BATCH_REQUESTS = 64
+"""On the admin socket. Batches of 16 cost three nodes half as much CPU again."""
+SERIAL_BATCH_REQUESTS = 4
+"""On the workers' socket and a service's, which perform one request of a connection at a time. Only
+the requests of different batches share a commit there."""
 BATCH_BYTES = 64 << 10
 """Only a single request may be longer. So much fits into the socket, and is sent even if the daemon
 reads no further until its answers are read."""
@@ -173,6 +177,8 @@ class _Pipeline:
     def __init__(self, loop: EventLoop, path: str) -> None:
         self._loop = loop
         self._path = path
+        is_admin = os.path.basename(path) == SOCKET_NAME
+        self._most = BATCH_REQUESTS if is_admin else SERIAL_BATCH_REQUESTS
         self._waiting: deque[Call] = deque()
         self._batches = 0
         self._next: list[Call] | None = None
@@ -206,7 +212,7 @@ class _Pipeline:
 
     def _fill(self, batch: list[Call]) -> None:
         size_bytes = 0
-        while self._waiting and len(batch) < BATCH_REQUESTS:
+        while self._waiting and len(batch) < self._most:
             size_bytes += len(self._waiting[0].line)
             if batch and size_bytes > BATCH_BYTES:
                 break

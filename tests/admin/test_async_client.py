@@ -96,10 +96,10 @@ async def test_concurrent_pushes_are_written_together(client, listener):
                 connection.sendall(answer_to(line, {"task": task, "changed": True}))
         return len(lines)
 
-    pushes = [nefia.AsyncClient(client.socket).push(number) for number in range(16)]
+    pushes = [nefia.AsyncClient(client.socket).push(number) for number in range(64)]
     written, *tasks = await at_once(anyio.to_thread.run_sync(serve), *pushes)
-    assert written == 16
-    assert [task.payload for task in tasks] == [*range(16)]
+    assert written == 64
+    assert [task.payload for task in tasks] == [*range(64)]
 
 
 @in_both_loops
@@ -108,6 +108,14 @@ async def test_many_calls_take_few_connections(client, daemon):
     assert [task.payload for task in tasks] == payloads(daemon) == [*range(300)]
     assert len(daemon._clients) <= pipelines.MAX_BATCHES
     assert not pipelines._pipelines
+
+
+@in_both_loops
+async def test_on_a_services_socket_the_calls_spread_over_the_connections(client, daemon):
+    path = client.socket.with_name("service.sock")
+    path.symlink_to(client.socket)
+    await at_once(*[nefia.AsyncClient(path).push(number) for number in range(32)])
+    assert len(daemon._clients) > 1
 
 
 @in_both_loops
