@@ -52,6 +52,7 @@ lazy from nefia.config import Config
 lazy from nefia.config.environment import with_env_file
 lazy from nefia.config.files.reading import collect
 lazy from nefia.config.kinds import advice, kind_of, problems
+lazy from nefia.config.push.bodies import body_named_by
 lazy from nefia.config.push.bundle import (
     KIND,
     SALT_BYTES,
@@ -85,6 +86,8 @@ lazy from nefia.tls.operator_key import require_key, sign
 
 PUSH_SECONDS = 150.0
 """The time limit for the daemon's answer. It exceeds the limits of all steps of a push."""
+LARGE_PUSH_SECONDS = 900.0
+"""The same for a bundle with a body."""
 STATUS_SECONDS = 3.0
 """How long a check waits for the daemon, without which it works too."""
 
@@ -360,6 +363,7 @@ class SignedPush:
         self._bundle = pack(self._salt, Origin(self._user, status.node_id, rollback_of))
         self._source = self._salt.hex(), self._user, rollback_of, force, is_staged
         self._is_staged = is_staged
+        self._seconds = LARGE_PUSH_SECONDS if body_named_by(self._bundle) else PUSH_SECONDS
 
     def staged(self) -> AbstractContextManager[None]:
         if not self._is_staged:
@@ -416,7 +420,7 @@ class SignedPush:
         audience = check_audience(self._status.cluster_id or "")
         statement = self._signed(audience, 1 + (versions.cluster if versions else 0), self._bundle)
         try:
-            return self._setup.answer(ConfigCheck(statement, *self._source), timeout=PUSH_SECONDS)
+            return self._setup.answer(ConfigCheck(statement, *self._source), timeout=self._seconds)
         except OutcomeUnknown:
             raise OutcomeUnknown(
                 "the daemon did not finish the check", changed=False, hint="run the command again"
@@ -472,7 +476,7 @@ class SignedPush:
         """Install the bundle. Its trial goes on without this command."""
         request = self._request(version)
         try:
-            answer = self._setup.answer(request, timeout=PUSH_SECONDS)
+            answer = self._setup.answer(request, timeout=self._seconds)
         except OutcomeUnknown as error:
             error.hint = (
                 "this node's daemon tries to finish the push for ten minutes, also after a "

@@ -29,8 +29,10 @@ from nefia.config.files.reading import Reader
 from nefia.config.files.sets import Entry, FileSet, is_within
 from nefia.config.files.validator import run_in_view
 from nefia.config.loader import load
+from nefia.config.push import DIRECTORY
 from nefia.config.push.bundle import Bundle, pack
 from nefia.config.schema.top_level import Config
+from nefia.config.service_files import directory_of
 from nefia.services import machine_faults
 
 PACK_SECONDS = 120.0
@@ -57,6 +59,9 @@ def staged_bundle(config: Config, sources: Mapping[str, str], *, force: bool) ->
     sets = [_set_of(config, reader, path, sources[path]) for path in sorted(sources)]
     refuse(data_in(sets, DataRules.of(config.services)))
     changes = changes_of(config, sets, ())
+    records = directory_of(config) / DIRECTORY
+    with failing_as(records, "written"):  # One that the helper made would be gone with its view.
+        records.mkdir(mode=0o700, exist_ok=True)
     with tempfile.TemporaryDirectory() as directory:
         result = Path(directory, "result")
         job = Job(
@@ -115,7 +120,7 @@ def _checked_bundle(job: Job) -> bytes:
             raise InvalidConfiguration(str(error), hint=hint) from None
     if not job.force:
         machine_faults.refuse(config, machine_faults.of_checks(config))
-    return pack(config, salt=b"")
+    return pack(config, salt=b"", keeps_body=True)
 
 
 def main(job: Job) -> int:

@@ -511,7 +511,9 @@ def _install_sets(config: Config, sets: Sequence[FileSet], undo: ExitStack) -> N
     lost = overwritten(config, sets)
     _require_no_loss_of_data(config, sets, lost)
     for path, content in lost.items():
-        _write(kept / path.lstrip("/"), ArchivedFile(content, 0o600), undo, directories=0o700)
+        _write(
+            kept / path.lstrip("/"), ArchivedFile(bytes(content), 0o600), undo, directories=0o700
+        )
     install(config, sets)
     if lost:
         note(f"This machine's versions of {named(sorted(lost))} are kept below {kept}.")

@@ -13,6 +13,7 @@ import stat
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
+from typing import Protocol
 
 from attrs import frozen
 
@@ -281,11 +282,15 @@ def read_files(config: Config, paths: Iterable[Path]) -> dict[Path, File]:
         files = {path: File.read(path) for path in paths}
     except OSError as error:
         raise Permission(f"{error.filename} cannot be read: {error.strerror}") from None
-    require_no_keys(config, {path: file.content for path, file in files.items()})
+    require_no_keys(config, {str(path): file.content for path, file in files.items()})
     return files
 
 
-def require_no_keys(config: Config, contents: Mapping[Path, bytes]) -> None:
+class _Searchable(Protocol):
+    def __contains__(self, part: bytes, /) -> bool: ...
+
+
+def require_no_keys(config: Config, contents: Mapping[str, _Searchable]) -> None:
     """Raise InvalidConfiguration if a file holds the node's, the CA's or the operator's key."""
     for key_file in _key_files(config):
         try:

@@ -15,6 +15,7 @@ from attrs import field, frozen
 
 from nefia.base.errors import Permission
 from nefia.base.memory import usable_bytes
+from nefia.base.scripts import head_of
 from nefia.base.secret_files import clean_pem
 from nefia.config import Config, PeerConfig, RaftConfig, ServiceConfig, units
 from nefia.config.compared import ELF, is_compared, is_of_distribution, real_paths
@@ -264,7 +265,7 @@ def script_digests(service: ServiceConfig, keys: Container[str] | None = None) -
         is_wanted = (keys is None or program.key in keys) and program.word != launcher
         if is_wanted and os.path.isabs(path) and not is_of_distribution(path):
             may_be_output = isinstance(program.word, Argument) and not is_compared(path, data)
-            if not may_be_output:
+            if not may_be_output or head_of(Path(path), len(b"#!")) == b"#!":
                 paths.append(path)
     if directory := service.directory_for("run"):
         # A standby may not have the directory mounted. A file that only one side has is no drift.

@@ -30,6 +30,7 @@ from nefia.base.errors import (
     Conflict,
     InvalidArgument,
     NefiaError,
+    NewerFormat,
     NotLeader,
     Overloaded,
     Permission,
@@ -45,6 +46,7 @@ from nefia.base.text import (
     printable,
 )
 from nefia.config import Config
+from nefia.config.files.body import Body
 from nefia.config.push.store import Version
 from nefia.config.schema.top_level import tls_files
 from nefia.node.cluster.invitations import InvitationStep, Use
@@ -61,6 +63,8 @@ from nefia.tls.certificates import (
     untrusted,
 )
 from nefia.tls.invitation import (
+    ANSWER_SECONDS,
+    BODY_SECONDS,
     EXCHANGE_SECONDS,
     EXCHANGE_VERSION,
     JOIN,
@@ -149,13 +153,15 @@ class Question:
     request: str
     address: str
     proof: str
+    takes_body: str = ""
+    """Not empty if it can take large `files:`. A machine with 0.10.0 cannot."""
 
     @classmethod
     def parse(cls, line: bytes) -> Question:
         """Parse a line from the new machine. Raises ValueError."""
         raw = untrusted(partial(json.loads, line))
         fields = {"request", "address", "proof"}
-        if not isinstance(raw, dict) or raw.keys() != fields:
+        if not isinstance(raw, dict) or raw.keys() - {"takes_body"} != fields:
             raise ValueError("this is not a request to join")
         if not all(isinstance(value, str) for value in raw.values()):
             raise ValueError("the fields of a request to join must be strings")
@@ -419,27 +425,47 @@ class Inviter:
                 self._handshakes.entering(scope),
             ):
                 try:
-                    answer = await self._answer(tls, identity, remote)
+                    answer, body = await self._answer(tls, identity, remote, scope)
                 except NefiaError as error:
                     self._report("joining_refused", remote, error.message)
-                    answer = {"error": error.to_json()}
-                await _send(tls, answer)
+                    await _send(tls, {"error": error.to_json()})
+                else:
+                    await _send(tls, answer)
+                    if body:
+                        self._allow(scope, BODY_SECONDS)
+                        await self._send_body(tls, body)
                 await tls.aclose()
         except (trio.BrokenResourceError, trio.ClosedResourceError, OSError, ValueError) as error:
             self._report("joining_ended", remote, printable(str(error)))
         finally:
             await trio.aclose_forcefully(stream)
 
+    def _allow(self, time_limit: trio.CancelScope, seconds: float) -> None:
+        clock = self._outside.clock
+        clock.move_deadline(time_limit, clock.now() + seconds)
+
+    async def _send_body(self, tls: Stream, body: Body) -> None:
+        """Raises ValueError if a file has changed since the answer has described it."""
+        await _receive_line(tls)  # The machine has read the answer, and asks for the body.
+        pieces = body.pieces()
+        try:
+            while piece := await self._outside.in_thread(next, pieces, b""):
+                await tls.send_all(piece)
+        except NefiaError as error:
+            raise ValueError(error.message) from None
+
     def _report(self, event: str, remote: str, reason: str) -> None:
         if self._log_throttle.should_log(reason):
             _log.warning(event, remote=remote, reason=reason)
 
     async def _answer(
-        self, tls: Stream, identity: ServerIdentity, remote: str
-    ) -> Mapping[str, object]:
+        self, tls: Stream, identity: ServerIdentity, remote: str, time_limit: trio.CancelScope
+    ) -> tuple[Mapping[str, object], Body | None]:
         """Redeem a token. Raises NefiaError for an invalid token, and ValueError for garbage."""
         port = parse_address(self._config.cluster.advertise_addr)[1]
-        greeting = Greeting(version=EXCHANGE_VERSION, presented=identity.presented, port=port)
+        greeting = Greeting(
+            version=EXCHANGE_VERSION, presented=identity.presented, port=port, sends_body=True
+        )
         await _send(tls, greeting)
         question = Question.parse(await _receive_line(tls))
         said = (identity.leaf, question.request.encode(), question.address.encode())
@@ -461,14 +487,20 @@ class Inviter:
                 hint="invite it again. If you know of no other machine, the token has leaked: "
                 f"remove {invitation.node_id} if it has become a member",
             )
-        text = await self._redeem(invitation, key, question.address, remote)
+        self._allow(time_limit, ANSWER_SECONDS)
+        text, body = await self._redeem(invitation, key, question.address, remote)
+        if body and not question.takes_body:
+            raise NewerFormat(
+                "the services' files: are too large for the new machine's version of nefia",
+                hint="install the version of nefia that the member runs, and run the line again",
+            )
         secret = bytes.fromhex(invitation.secret)
-        return {"answer": text, "proof": prove(secret, WELCOME, *said, text.encode())}
+        return {"answer": text, "proof": prove(secret, WELCOME, *said, text.encode())}, body
 
     async def _redeem(
         self, invitation: Invitation, key: ec.EllipticCurvePublicKey, address: str, remote: str
-    ) -> str:
-        """Return everything that the new machine needs, as JSON. Raises NefiaError."""
+    ) -> tuple[str, Body | None]:
+        """Return what the new machine needs: JSON, and perhaps a body. Raises NefiaError."""
         node = self._node()
         node_id = invitation.node_id
         self._require_non_member(node_id)
@@ -495,9 +527,14 @@ class Inviter:
             certificate=certificate,
             sealed_key=invitation.sealed_key,
         )
-        text = await self._outside.in_thread(lambda: make().encode())
+
+        def pack() -> tuple[str, Body | None]:
+            answer = make()
+            return answer.encode(), answer.body()
+
+        packed = await self._outside.in_thread(pack)
         _log.info("certificate_issued", node_id=node_id, key=invitation.key)
-        return text
+        return packed
 
     def _certify(self, invitation: Invitation, key: ec.EllipticCurvePublicKey) -> bytes:
         began = datetime.fromtimestamp(invitation.began, UTC)

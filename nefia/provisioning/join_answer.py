@@ -13,6 +13,7 @@ from pathlib import Path
 
 import msgspec
 from msgspec import UNSET, Struct, UnsetType
+from msgspec.structs import replace
 
 from nefia.base.errors import Overloaded
 from nefia.base.text import (
@@ -24,6 +25,7 @@ from nefia.base.text import (
     parse_address,
 )
 from nefia.config import Config
+from nefia.config.files.body import Body, is_large
 from nefia.config.files.data import data_faults, refuse
 from nefia.config.files.reading import collect
 from nefia.config.files.sets import FileSet
@@ -107,13 +109,19 @@ class JoinAnswer(Struct, kw_only=True):
     carried_over: Record = None
     """The services that are older than 0.10.0, or None if any may be."""
 
+    def body(self) -> Body | None:
+        """Return the contents of large `file_sets`, which follow the answer."""
+        return Body(self.file_sets) if self.file_sets and is_large(self.file_sets) else None
+
     def encode(self) -> str:
         """Raises Overloaded if a new machine would not accept that much."""
-        text = json.dumps(msgspec.to_builtins(self))
+        body = self.body()
+        sent = replace(self, file_sets=body.described_sets()) if body else self
+        text = msgspec.json.encode(sent).decode()
         if len(json.dumps(text)) > MAX_ANSWER_BYTES - ENVELOPE_BYTES:
             raise Overloaded(
                 f"the services' files take more than {format_size(MAX_ANSWER_BYTES)} in transit",
-                hint="install large files on each node, outside the configuration directories",
+                hint="list large files in files:, which holds more",
             )
         return text
 

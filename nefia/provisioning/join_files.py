@@ -103,12 +103,12 @@ class JoinedFiles:
 
     def _keep_copies(self, config: Config) -> Path | None:
         """Copy the files that `write` replaces or removes. Return their directory, if any."""
-        old = {str(path): File.read(path).content for path in self.replaced}
-        old |= writing.overwritten(config, self.sets)
+        scripts = {str(path): File.read(path).content for path in self.replaced}
+        old = scripts | writing.overwritten(config, self.sets)
         copies = directory_of(config) / DIRECTORY / COPIES
         for path, content in old.items():
             copies.parent.mkdir(mode=0o700, exist_ok=True)
-            write_file(copies / Path(path).relative_to("/"), content, 0o600)
+            write_file(copies / Path(path).relative_to("/"), bytes(content), 0o600)
         return copies if old else None
 
 

@@ -10,6 +10,8 @@ TLS 1.3, with one JSON object a line:
    certificate from the same CA. The secret itself is never sent.
 3. The answer carries an HMAC too. Otherwise any holder of a certificate from that CA, such as a web
    server, could make the new machine run commands of its choice.
+4. If the services' `files:` are large, the answer has only their digests. The new machine then asks
+   for their body, which follows as plain bytes.
 
 The operator key travels encrypted (`seal_key`). `nefia cluster invite` reads it as root, and itself
 appends the passphrase to the token. So neither the daemon nor a user of its socket can obtain it.
@@ -46,7 +48,11 @@ MAX_QUESTION_BYTES = 16 * 1024
 MAX_GREETING_BYTES = 256 * 1024
 MAX_ANSWER_BYTES = 16 * 1024 * 1024
 EXCHANGE_SECONDS = 15.0
-"""The time limit for the whole exchange."""
+"""The time limit for the exchange, up to a valid request."""
+ANSWER_SECONDS = 120.0
+"""The further time in which the member reads the services' files, and answers."""
+BODY_SECONDS = 600.0
+"""The further time for their body."""
 EXCHANGE_VERSION = 1
 """The version in the member's greeting."""
 
@@ -163,6 +169,8 @@ class Greeting(TypedDict):
     presented: Sequence[str]
     """The certificates in PEM with which the new machine verifies the member's."""
     port: int
+    sends_body: NotRequired[bool]
+    """The member knows step 4, and a request may say that the new machine does too."""
 
 
 def require_version(greeting: Greeting) -> None:

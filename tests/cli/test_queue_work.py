@@ -249,7 +249,8 @@ def test_the_guard_leaves_only_the_worker_itself_to_stop_its_commands(words, is_
 def test_the_launcher_of_nefia_is_no_configuration_drift(tmp_path):
     launcher, job = str(tmp_path / "nefia"), str(tmp_path / "job")
     for path in (launcher, job):
-        Path(path).touch(0o755)
+        Path(path).write_text("#!/bin/sh\n")
+        Path(path).chmod(0o755)
     service = CommandConfig(name="w", run=(launcher, "queue", "work", "--queue=q", "--", job))
     assert list(script_digests(service)) == [job]
 

@@ -11,6 +11,7 @@ import msgspec
 import pytest
 
 from nefia.config import Config, compared, load
+from nefia.config.files import reading
 from nefia.config.files.reading import collect
 from nefia.config.files.sets import FileSet
 
@@ -72,6 +73,12 @@ class Pair:
 def code_in_tmp(monkeypatch):
     """Let the files below `tmp_path` count as code, although a service may write to /tmp."""
     monkeypatch.setattr(compared, "SCRATCH", [it for it in compared.SCRATCH if it != "/tmp"])
+
+
+@pytest.fixture
+def small_limits(monkeypatch):
+    """Let `files:` of more than 100 bytes count as large."""
+    monkeypatch.setattr(reading, "SMALL_BYTES", 100)
 
 
 @pytest.fixture

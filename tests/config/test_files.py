@@ -198,10 +198,10 @@ def test_a_directory_that_becomes_a_link_meanwhile_is_not_followed(pair, monkeyp
     other, stage = pair.target.with_name("other"), writing._stage
     other.mkdir()
 
-    def swap_first(change) -> None:
+    def swap_first(change, **how) -> None:
         pair.target.rename(pair.target.with_name("moved"))
         pair.target.symlink_to(other)
-        stage(change)
+        stage(change, **how)
 
     monkeypatch.setattr(writing, "_stage", swap_first)
     with pytest.raises(Permission, match="cannot be written"):

@@ -179,8 +179,8 @@ def test_a_directory_is_closed_before_a_key_is_staged_in_it(pair: Pair, monkeypa
     shutil.copy(pair.source / "main.cfg", pair.source / "keys")
     stage, seen = writing._stage, []
 
-    def stage_and_fail(change) -> None:
-        stage(change)
+    def stage_and_fail(change, **how) -> None:
+        stage(change, **how)
         seen.extend(map(readers, directory.iterdir()))
         if seen:
             raise OSError("the disk is full")

@@ -66,7 +66,7 @@ def test_a_log_beside_the_code_counts_until_its_directory_is_declared(app):
 
 @pytest.mark.parametrize("is_declared", [True, False])
 def test_an_executable_output_of_a_service_is_never_compared(app, monkeypatch, is_declared):
-    fill(app, {"out": "#!/bin/sh"})
+    fill(app, {"out": "started at 9"})
     run = ["true", f"{app}/out"]
     config = configure(app.with_name("etc"), run=run, accept_local_data=[])
     assert f"{app}/out" in file_digests(config)

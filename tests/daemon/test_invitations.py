@@ -14,12 +14,14 @@ from nefia.base.errors import (
     AlreadyMember,
     Conflict,
     NefiaError,
+    NewerFormat,
     NoLeader,
     Permission,
     TLSFailed,
 )
 from nefia.base.text import format_second
 from nefia.cli.cluster.join_client import ask
+from nefia.config.files.sets import contents_of
 from nefia.provisioning import invitations
 from nefia.provisioning.join_answer import JoinAnswer
 from nefia.raft.configuration import RevokedName
@@ -27,6 +29,7 @@ from nefia.tls import own_ca
 from nefia.tls.certificates import NODE_LIFETIME, describe, parse_certificates
 from nefia.tls.invitation import Token, is_vouched
 from nefia.tls.keystore import CA, CA_KEY, MODES, write_file
+from tests.config.pushed_files import small_limits as small_limits
 from tests.daemon.inviting import CLUSTER, Key, Member1, Scene, new_key
 from tests.daemon.inviting import scene as scene
 from tests.simulation.blocking import run_blocking
@@ -348,3 +351,21 @@ async def test_the_invitations_of_an_earlier_version_are_kept(
     saved = {"node_id": "node-2", "secret": "00", "until": scene.now + 60, "key": ""}
     (scene.directory / name).write_text(json.dumps([saved | more]))
     assert [each.node_id for each in scene.restarted()._unexpired()] == ["node-2"]
+
+
+@pytest.mark.usefixtures("small_limits")
+async def test_large_files_go_only_to_a_machine_that_can_take_them(scene: Scene) -> None:
+    (scene.directory / "app").mkdir()
+    (scene.directory / "app/main.js").write_text("a" * 200)
+    settings = json.loads(scene.config.text)
+    settings["services"][0]["files"] = [str(scene.directory / "app")]
+    (scene.directory / "nefia.yaml").write_text(json.dumps(settings))
+    scene.reload()
+    address, token = await scene.invite()
+    key = new_key()
+    with pytest.raises(NewerFormat, match="files:"):
+        await join(address, token, key)
+
+    asking = partial(ask, address, token, key, "127.0.0.1:7", scene.directory / "spool")
+    answer, _ = await run_blocking(asking)
+    assert [*map(bytes, contents_of(answer.file_sets).values())] == [b"a" * 200]

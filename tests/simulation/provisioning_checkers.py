@@ -81,8 +81,8 @@ class ProvisioningCheckers:
     def in_place(self) -> Iterator[None]:
         pack, repack, keep, start = bundle.pack, bundle.repack, PushStore.keep, StubService.start
 
-        def packed(config: Config, *arguments: Any) -> bytes:
-            data = pack(config, *arguments)
+        def packed(config: Config, *arguments: Any, **options: Any) -> bytes:
+            data = pack(config, *arguments, **options)
             machine = self._world.machines[config.node_id]
             self._editions[bundle.digest_of(data)] = machine.edition(config)
             return data

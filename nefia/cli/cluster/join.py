@@ -56,6 +56,7 @@ from nefia.tls.keystore import (
 lazy from nefia.cli.feature_parts import command_parts
 lazy from nefia.config import ClusterConfig, Config, find_config, place_of_config, resolve_state_dir
 lazy from nefia.config.parsing.writer import has_only_comments, with_cluster, with_section
+lazy from nefia.config.push.bodies import removing
 lazy from nefia.config.schema.top_level import tls_files
 lazy from nefia.config.service_files import File
 lazy from nefia.config.validation.root_only import why_not_root_only
@@ -75,6 +76,8 @@ lazy from nefia.tls.openssl import ec
 lazy from nefia.tls.openssl import ec as curves
 lazy from nefia.tls.operator_key import format_public_key, require_key
 
+SPOOL = ".join-files"
+"""While the command runs, this file beside nefia.yaml has the contents of large `files:`."""
 PENDING_KEY = f".{KEY}.joining"
 MAX_TOKEN_INPUT_BYTES = 4096
 DIRECTORY_MODE = 0o755
@@ -182,9 +185,10 @@ def join(
         _require_free([str(path) for path in own if _is_taken(path)])
         _require_safe(own)
         key = _own_key(config.with_name(PENDING_KEY))
-        answer, own_address = ask(address, given, key, addr)
-        _require_working(answer, key)
-        _write_files(answer, given, config, own_address, setup.state_dir)
+        with removing(config.with_name(SPOOL)) as spool:
+            answer, own_address = ask(address, given, key, addr, spool)
+            _require_working(answer, key)
+            _write_files(answer, given, config, own_address, setup.state_dir)
     line(f"This machine is {answer.node_id} of the cluster {answer.cluster_id}.")
     for remark in answer.remarks or ():
         note(f"warning: {without_controls(remark)}.")

@@ -1,17 +1,25 @@
 """The new machine's side of the exchange that `nefia.tls.invitation` describes."""
 
 import json
+import os
 import socket
 import ssl
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any, cast
+
+lazy from msgspec.structs import replace
 
 from nefia.base.errors import NefiaError, PeerUnreachable, TLSFailed
 from nefia.base.text import format_address, parse_address, printable
+lazy from nefia.config.files.body import Body
+lazy from nefia.config.files.places import failing_as
 lazy from nefia.provisioning.join_answer import JoinAnswer
 lazy from nefia.tls.invitation import (
+    ANSWER_SECONDS,
+    BODY_SECONDS,
     EXCHANGE_SECONDS,
     JOIN,
     MAX_ANSWER_BYTES,
@@ -40,12 +48,34 @@ class Line:
     def send(self, message: dict[str, str]) -> None:
         self._tls.sendall(json.dumps(message).encode() + b"\n")
 
+    def allow(self, seconds: float) -> None:
+        self._deadline += seconds
+
+    def receive_body(self, body: Body, spool: Path) -> None:
+        """Write the body to a new, private file. Raises Permission, OSError and ValueError."""
+        self.allow(BODY_SECONDS)
+        self.send({"send": "body"})
+        with failing_as(spool, "written"):
+            spool.unlink(missing_ok=True)
+            spool.touch(0o600, exist_ok=False)
+        left_bytes = body.size
+        with spool.open("wb", buffering=0) as file:
+            while left_bytes > 0 and (data := self._receive_some()):
+                left_bytes -= len(data)
+                with failing_as(spool, "written"):
+                    file.write(data)
+        if not body.is_at(spool):
+            raise ValueError("the services' files are incomplete, or were changed meanwhile")
+
+    def _receive_some(self) -> bytes:
+        self._tls.settimeout(max(0.001, self._deadline - time.monotonic()))
+        return self._tls.recv(64 * 1024)
+
     def receive(self, most_bytes: int) -> dict[str, Any]:
         """Return the next object. Raises OSError or ValueError, or the member's NefiaError."""
         received = bytearray()
         while not received.endswith(b"\n"):
-            self._tls.settimeout(max(0.001, self._deadline - time.monotonic()))
-            data = self._tls.recv(64 * 1024)
+            data = self._receive_some()
             received += data
             if not data or len(received) > most_bytes:
                 raise ValueError("the answer is incomplete")
@@ -91,9 +121,16 @@ def _connect(address: str) -> Iterator[ssl.SSLSocket]:
 
 
 def ask(
-    address: str, token: Token, key: ec.EllipticCurvePrivateKey, own_address: str | None
+    address: str,
+    token: Token,
+    key: ec.EllipticCurvePrivateKey,
+    own_address: str | None,
+    spool: Path | None = None,
 ) -> tuple[JoinAnswer, str]:
-    """Run the exchange. Return the member's answer, and the address of this machine that it got."""
+    """Run the exchange. Return the member's answer, and the address of this machine that it got.
+
+    The contents of large `files:` go to the file `spool`, from which the answer reads them.
+    """
     request = ask_for_certificate(key)
     with _connect(address) as tls:
         exchange = Line(tls, EXCHANGE_SECONDS)
@@ -105,11 +142,19 @@ def ask(
             own_address = format_address(tls.getsockname()[0], int(greeting["port"]))
         transcript = (leaf, request, own_address.encode())
         proof = prove(token.secret, JOIN, *transcript)
-        exchange.send({"request": request.decode(), "address": own_address, "proof": proof})
+        question = {"request": request.decode(), "address": own_address, "proof": proof}
+        if spool and greeting.get("sends_body"):
+            question["takes_body"] = "yes"
+            exchange.allow(ANSWER_SECONDS)
+        exchange.send(question)
         answer = exchange.receive(MAX_ANSWER_BYTES)
         text = str(answer["answer"]).encode()
         if not is_proved(answer["proof"], token.secret, WELCOME, *transcript, text):
             raise TLSFailed(
                 "the server could not prove that it knows the token, so its answer was ignored"
             )
-        return JoinAnswer.decode(text), own_address
+        joined = JoinAnswer.decode(text)
+        if spool and (body := joined.body()):
+            exchange.receive_body(body, spool)
+            joined = replace(joined, file_sets=body.sets_at(os.path.realpath(spool)))
+        return joined, own_address

@@ -9,13 +9,13 @@ import shlex
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from datetime import datetime
+from pathlib import PurePath
 
 from nefia.config.compose import engine
 from nefia.config.compose.command import ProjectInvalid
 from nefia.config.compose.engine import DockerFailed, Image
 from nefia.config.compose.named_files import with_named_files
 from nefia.config.compose.project import Build, Project, recent_project
-from nefia.config.files.sets import is_within
 from nefia.config.schema.compose import ComposeConfig
 
 
@@ -58,7 +58,7 @@ def _sources(build: Build, paths: Iterable[str], used_as_is: Collection[str]) ->
 
 
 def _is_in(path: str, tops: Iterable[str]) -> bool:
-    return any(is_within(path, os.path.normpath(top)) for top in tops if top)
+    return any(PurePath(path).is_relative_to(os.path.normpath(top)) for top in tops if top)
 
 
 def _changed_at(path: str) -> float:

@@ -1,6 +1,7 @@
 """The `files:` of the services: files and directories anywhere on the machine, with their owners.
 
 * `sets` has the form in which they travel in a push, an invitation and a backup.
+* `contents` leaves the content of large sets on the disk, and `body` moves it in pieces.
 * `places` finds and opens paths without following a link that another user can change.
 * `reading` collects them, `changes` compares them with this machine's, and `writing` installs them.
 * `data` finds a service's data among them, for which every installation is refused.

@@ -10,6 +10,7 @@ import msgspec
 
 from nefia.base import acl
 from nefia.base.errors import InvalidConfiguration, Permission
+from nefia.config.files.contents import pieces_of
 from nefia.config.files.places import failing_as, normal, opened, real_path
 from nefia.config.files.reading import Reader, directories_above, narrowed
 from nefia.config.files.sets import MODES, Entry, FileSet, is_copied_with, rebased
@@ -25,30 +26,34 @@ class Tree(msgspec.Struct, frozen=True):
     gid: int
     children: dict[str, Tree] = {}
 
-    def create(self, parent: int, name: str) -> None:
-        """Create the tree durably. Each entry is private until it has its owners and its mode."""
+    def count(self) -> int:
+        return 1 + sum(child.count() for child in self.children.values())
+
+    def create(self, parent: int, name: str, *, syncs: bool) -> None:
+        """Create the tree. Each entry is private until it has its owners and its mode."""
         if self.entry.kind == "link":
-            os.symlink(self.entry.content, name, dir_fd=parent)
+            os.symlink(self.entry.target, name, dir_fd=parent)
             # By now the name may be a hard link to another file, so the link is opened first.
             _chown_link(parent, name, self.uid, self.gid)
         elif self.entry.kind == "directory":
             os.mkdir(name, 0o700, dir_fd=parent)
             with opened(name, parent) as directory:
                 for child_name, child in self.children.items():
-                    child.create(directory, child_name)
-                self.own(directory)
+                    child.create(directory, child_name, syncs=syncs)
+                self.own(directory, syncs=syncs)
         else:
             flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
             with open(os.open(name, flags, 0o600, dir_fd=parent), "wb") as file:
-                file.write(self.entry.content)
+                file.writelines(pieces_of(self.entry.content))
                 file.flush()
-                self.own(file.fileno())
+                self.own(file.fileno(), syncs=syncs)
 
-    def own(self, descriptor: int) -> None:
+    def own(self, descriptor: int, *, syncs: bool = True) -> None:
         """Give an open file or directory the entry's owners and mode."""
         os.fchown(descriptor, self.uid, self.gid)
         acl.set_mode(descriptor, self.entry.mode & MODES[self.entry.kind])
-        os.fsync(descriptor)
+        if syncs:
+            os.fsync(descriptor)
 
 
 def _chown_link(parent: int, name: str, uid: int, gid: int) -> None:
@@ -81,23 +86,25 @@ def changes_of(config: Config, sets: Sequence[FileSet], absent: Iterable[str]) -
 
     The files at the `absent` paths are deleted. The caller must have refused data: see `data_in`.
     """
-    old: dict[Path, Entry] = {}
-    new: dict[Path, Entry] = {}
-    parents: dict[Path, Entry] = {}
+    old: dict[str, Entry] = {}
+    new: dict[str, Entry] = {}
+    parents: dict[str, Entry] = {}
     reader = Reader()
     for each in narrowed(sets):
-        require_no_keys(config, {Path(path): it.content for path, it in each.entries.items()})
+        require_no_keys(config, {path: it.content for path, it in each.entries.items()})
         for path in each.paths:
             if path not in each.entries:
                 continue
             with failing_as(path, "read"):
                 real = real_path(config, normal(path))
-                old |= {Path(name): it for name, it in reader.tree(str(real), real).items()}
-                parents |= directories_above(each)
+                old |= reader.tree(str(real), real)
+                parents |= {str(up): it for up, it in directories_above(each).items()}
             new |= _below(each, path, real)
-            if real in old and old[real].kind != new[real].kind:
+            was = old.get(str(real))
+            kind = new[str(real)].kind
+            if was and was.kind != kind:
                 raise InvalidConfiguration(
-                    f"{path} is a {old[real].kind} here, and a {new[real].kind} at its source",
+                    f"{path} is a {was.kind} here, and a {kind} at its source",
                     hint="move it away",
                 )
     for path in absent:
@@ -105,18 +112,18 @@ def changes_of(config: Config, sets: Sequence[FileSet], absent: Iterable[str]) -
             # Of a symlink, only the link goes.
             real = real_path(config, normal(os.path.dirname(path))) / os.path.basename(path)
             if not real.is_dir():
-                old |= {Path(name): it for name, it in reader.tree(str(real), real).items()}
+                old |= reader.tree(str(real), real)
     return changes_between(old, with_parents(new, parents))
 
 
-def _below(files: FileSet, path: str, real: Path) -> dict[Path, Entry]:
+def _below(files: FileSet, path: str, real: Path) -> dict[str, Entry]:
     """Return the entries at and below one path of a set, by their real paths."""
     found = {}
     for name, entry in files.entries.items():
         if is_copied_with(path, normal(name)):
             if not _is_valid(files, name, is_top=name == path):
                 raise InvalidConfiguration(f"the services' files have an invalid entry for {name}")
-            found[Path(rebased(name, path, str(real)))] = entry
+            found[rebased(name, path, str(real))] = entry
     return found
 
 
@@ -131,36 +138,37 @@ def _is_valid(files: FileSet, name: str, *, is_top: bool) -> bool:
     return parent is not None and parent.kind == "directory"
 
 
-def with_parents(new: Mapping[Path, Entry], known: Mapping[Path, Entry]) -> dict[Path, Entry]:
+def with_parents(new: Mapping[str, Entry], known: Mapping[str, Entry]) -> dict[str, Entry]:
     """Add the missing directories above `new`. A directory that is not `known` is open to all."""
     open_to_all = Entry("directory", b"", 0o755, str(os.geteuid()), str(os.getegid()))
-    tops = [path for path in new if path.parent not in new]
-    above = {parent for top in tops for parent in top.parents}
+    tops = [path for path in new if os.path.dirname(path) not in new]
+    above = {str(parent) for top in tops for parent in Path(top).parents}
     missing = {path: known.get(path, open_to_all) for path in above if not os.path.lexists(path)}
     return missing | dict(new)
 
 
-def changes_between(old: Mapping[Path, Entry], new: Mapping[Path, Entry]) -> list[Change]:
+def changes_between(old: Mapping[str, Entry], new: Mapping[str, Entry]) -> list[Change]:
     """Return the changes from `old` to `new`. Raises Permission for an owner that is missing."""
     changes: list[Change] = []
     # What lies below a replaced path is no change of its own, but a part of that path's new tree.
-    replaced: dict[Path, Tree | None] = {}
-    for path in sorted({*old, *new}):
-        if path.parent not in replaced and old.get(path) == new.get(path):
+    replaced: dict[str, Tree | None] = {}
+    for path in sorted({*old, *new}, key=lambda path: path.split("/")):
+        parent, name = os.path.split(path)
+        if parent not in replaced and old.get(path) == new.get(path):
             continue
         tree = Tree(new[path], *owners_of(path, new[path])) if path in new else None
-        if path.parent in replaced:
+        if parent in replaced:
             replaced[path] = tree
-            if tree and (above := replaced[path.parent]):
-                above.children[path.name] = tree
+            if tree and (above := replaced[parent]):
+                above.children[name] = tree
         else:
-            changes.append(Change(str(path), old.get(path), tree))
+            changes.append(Change(path, old.get(path), tree))
             if not changes[-1].keeps_content:
                 replaced[path] = tree
     return changes
 
 
-def owners_of(path: Path, entry: Entry) -> tuple[int, int]:
+def owners_of(path: str, entry: Entry) -> tuple[int, int]:
     """Return this machine's numbers for the owners of an entry. Raises Permission."""
     try:
         uid = int(entry.user) if entry.user.isdecimal() else pwd.getpwnam(entry.user).pw_uid
@@ -177,7 +185,7 @@ def owners_of(path: Path, entry: Entry) -> tuple[int, int]:
     return uid, gid
 
 
-def _missing_owner(path: Path, kind: str, name: str) -> Permission:
+def _missing_owner(path: str, kind: str, name: str) -> Permission:
     return Permission(
         f'{path} belongs to the {kind} "{name}", which this machine lacks',
         hint=f"install the service's package, or create the {kind}",

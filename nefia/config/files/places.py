@@ -26,6 +26,7 @@ WRITER_DIRECTORY = Path("/var/lib/nefia-files")
 STAGED = ".nefia-new"
 REPLACED = ".nefia-old"
 """The endings of the hidden names that a file has during its installation."""
+_HIDDEN = re.compile(rf"\.[0-9a-f]{{16}}({STAGED}|{REPLACED})")
 _KERNEL = (Path("/proc"), Path("/sys"), Path("/dev"))
 READING = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY
 """Opens a file without a harm if another user has just replaced it by a link or a pipe."""
@@ -107,7 +108,7 @@ def hidden(path: Path, ending: str) -> str:
 
 
 def is_hidden(name: str) -> bool:
-    return bool(re.fullmatch(rf"\.[0-9a-f]{{16}}({STAGED}|{REPLACED})", name))
+    return bool(_HIDDEN.fullmatch(name))
 
 
 @contextmanager

@@ -17,6 +17,7 @@ from nefia.base import acl
 from nefia.base.errors import InvalidConfiguration, NefiaError, Permission, TooLarge
 from nefia.base.text import format_size, is_printable, printable
 from nefia.config.environment import with_usable_env_file
+from nefia.config.files.contents import Content, OnDisk, described, read_pieces
 from nefia.config.files.data import JOURNALS, DataRules, data_in
 from nefia.config.files.named import with_named_files
 from nefia.config.files.places import (
@@ -38,16 +39,19 @@ from nefia.config.files.sets import (
     MAX_DEPTH,
     MAX_ENTRIES,
     MODES,
+    SMALL_BYTES,
     Entry,
     FileSet,
     is_within,
     rebased,
 )
-from nefia.config.files.stamps import remembered
+from nefia.config.files.stamps import described_once, remembered
 from nefia.config.schema.service_base import HIDDEN_FROM_DAEMON, ServiceBase
 from nefia.config.schema.systemd import DROP_IN_NAME
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import require_no_keys
+
+PAGE_BYTES = 4096
 
 
 def collect(config: Config, *, missing_ok: bool = False) -> tuple[FileSet, ...]:
@@ -105,7 +109,7 @@ def current(config: Config, sets: Iterable[FileSet]) -> tuple[FileSet, ...]:
                     parents |= {str(up): reader.parent(up) for up in above}
                     if real != Path(path):
                         links[path] = Entry.link_to(real)
-        require_no_keys(config, {Path(path): it.content for path, it in entries.items()})
+        require_no_keys(config, {path: it.content for path, it in entries.items()})
         found.append(replace(each, entries=entries, parents=parents | links))
     return tuple(found)
 
@@ -154,7 +158,7 @@ def narrowed(sets: Sequence[FileSet]) -> tuple[FileSet, ...]:
 def directories_within(files: FileSet, path: str, real: Path) -> dict[Path, Entry]:
     """Return a set's directories at and below `path`, which is `real` here, by their real paths."""
     return {
-        real / Path(name).relative_to(path): entry
+        Path(rebased(name, path, str(real))): entry
         for name, entry in files.entries.items()
         if entry.kind == "directory" and is_within(name, path)
     }
@@ -183,19 +187,26 @@ def digests(paths: Sequence[str], services: Iterable[ServiceBase]) -> dict[str, 
 def _digests(paths: Sequence[str], rules: DataRules) -> dict[str, bytes]:
     data = {each.path for each in data_in([FileSet("", tuple(paths), {})], rules)}
     data |= {path + ending for path in data for ending in JOURNALS}
-    reader = Reader(left_out=data, is_lenient=True)
     found = {}
     for path in paths:
-        tree: dict[str, Entry] | str
+        reader = Reader(left_out=data, is_lenient=True)  # No digest depends on another path.
+        compared: dict[str, Entry] | str
         try:
             with failing_as(path, "read"):
                 real = resolve(path)
                 if tree := reader.tree("/", real):  # A copy that was made stricter is no drift.
                     tree["/"] = effective(tree["/"], map(reader.parent, real.parents[:-1]))
+            compared = {name: _without_place(entry) for name, entry in tree.items()}
         except NefiaError as error:
-            tree = error.message
-        found[f"{path}/"] = sha256(msgspec.msgpack.encode(tree)).digest()
+            compared = error.message
+        found[f"{path}/"] = sha256(msgspec.msgpack.encode(compared)).digest()
     return found
+
+
+def _without_place(entry: Entry) -> Entry:
+    if isinstance(entry.content, OnDisk):
+        return replace(entry, content=described(entry.content))
+    return entry
 
 
 def _missing(service: str, path: str) -> InvalidConfiguration:
@@ -207,6 +218,8 @@ def _missing(service: str, path: str) -> InvalidConfiguration:
 
 class Reader:
     """Reads trees, up to the limits for all of them together.
+
+    It holds the first `SMALL_BYTES` in memory, and only describes the other files.
 
     Below a tree's top, it skips the real paths in `left_out`. If it `is_lenient`, a file that
     cannot be copied has the cause as its content.
@@ -228,58 +241,71 @@ class Reader:
         top = str(Path(path))
         with suppress(FileNotFoundError), opened(real.parent) as parent:
             os.lstat(real.name, dir_fd=parent)
-            found = self._walk(parent, real, 0)
-            return {rebased(str(each), str(real), top): entry for each, entry in found}
+            found = self._walk(parent, str(real), 0)
+            return {rebased(each, str(real), top): entry for each, entry in found}
         return {}
 
     def parent(self, path: Path) -> Entry:
         return self._entry(path.stat(), b"", path)
 
-    def _walk(self, parent: int, real: Path, depth: int) -> Iterator[tuple[Path, Entry]]:
-        if depth and str(real) in self._left_out:
+    def _walk(self, parent: int, real: str, depth: int) -> Iterator[tuple[str, Entry]]:
+        """The paths are strings here, since pathlib would take longer than the disk."""
+        name = real.rpartition("/")[2]
+        if depth and real in self._left_out:
             return
-        if not is_printable(real.name):
+        if not is_printable(name):
             raise InvalidConfiguration(
-                f"{printable(ascii(str(real)))} has a name that is not text", hint="rename it"
+                f"{printable(ascii(real))} has a name that is not text", hint="rename it"
             )
         self._entries_left -= 1
         if self._entries_left < 0 or depth > MAX_DEPTH:
-            raise _too_large(real, f"{MAX_ENTRIES} entries or {MAX_DEPTH} levels")
+            raise _too_large(real, f"{MAX_ENTRIES:,} entries or {MAX_DEPTH} levels")
         with failing_as(real, "read"):
-            found = os.lstat(real.name, dir_fd=parent)
+            found = os.lstat(name, dir_fd=parent)
             if stat.S_ISLNK(found.st_mode):
-                yield real, self._entry(found, os.readlink(os.fsencode(real.name), dir_fd=parent))
+                yield real, self._entry(found, os.readlink(os.fsencode(name), dir_fd=parent))
             elif not stat.S_ISDIR(found.st_mode):
                 try:
                     _require_ordinary(real, found)  # Opening a device can have effects.
-                    yield real, self._file(parent, real)
+                    yield real, self._file(parent, real, found)
                 except (InvalidConfiguration, Permission) as error:
                     if not self._is_lenient:
                         raise
                     yield real, self._entry(found, error.message.encode())
             else:
-                with opened(real.name, parent) as directory:
+                with opened(name, parent) as directory:
                     yield real, self._entry(os.fstat(directory), b"", directory)
-                    for name in sorted(os.listdir(directory)):
+                    for inner in sorted(os.listdir(directory)):
                         # A unit's start gate is written by each node for itself.
-                        if name not in (DROP_IN_NAME, BYTECODE) and not is_hidden(name):
-                            yield from self._walk(directory, real / name, depth + 1)
+                        if inner not in (DROP_IN_NAME, BYTECODE) and not is_hidden(inner):
+                            yield from self._walk(directory, f"{real}/{inner}", depth + 1)
 
-    def _file(self, parent: int, real: Path) -> Entry:
-        with open(os.open(real.name, READING, dir_fd=parent), "rb") as file:
-            found = os.fstat(file.fileno())
+    def _file(self, parent: int, real: str, found: os.stat_result) -> Entry:
+        if found.st_size > self._bytes_left:
+            raise _too_large(real, format_size(MAX_BYTES))
+        is_held = MAX_BYTES - self._bytes_left + found.st_size <= SMALL_BYTES
+        if is_held:
+            entry = self._read(parent, real, is_held=True)
+        else:
+            entry = described_once(real, found, lambda: self._read(parent, real, is_held=False))
+            entry = replace(entry, user=self._user(found.st_uid), group=self._group(found.st_gid))
+        self._bytes_left -= len(entry.content)
+        if self._bytes_left < 0:
+            raise _too_large(real, format_size(MAX_BYTES))
+        return entry
+
+    def _read(self, parent: int, real: str, *, is_held: bool) -> Entry:
+        descriptor = os.open(real.rpartition("/")[2], READING, dir_fd=parent)
+        with open(descriptor, "rb", buffering=0) as file:
+            found = os.fstat(descriptor)
             _require_ordinary(real, found)
             # `read` allocates all that it is asked for, and few files are larger than they say.
-            content = file.read(min(found.st_size, self._bytes_left) + 1)
-            if len(content) > found.st_size:
-                content += file.read(self._bytes_left)
-            self._bytes_left -= len(content)
-            if self._bytes_left < 0:
-                raise _too_large(real, format_size(MAX_BYTES))
-            return self._entry(found, content, file.fileno())
+            pieces = read_pieces(file, self._bytes_left + 1, max(found.st_size, PAGE_BYTES))
+            content = b"".join(pieces) if is_held else OnDisk.of(pieces, real)
+            return self._entry(found, content, descriptor)
 
     def _entry(
-        self, found: os.stat_result, content: bytes, file: Path | int | None = None
+        self, found: os.stat_result, content: Content, file: Path | int | None = None
     ) -> Entry:
         mode = found.st_mode if file is None else acl.mode_of(file)
         owners = self._user(found.st_uid), self._group(found.st_gid)
@@ -289,7 +315,7 @@ class Reader:
         return Entry("link" if is_link else "file", content, mode & MODES["file"], *owners)
 
 
-def _require_ordinary(real: Path, found: os.stat_result) -> None:
+def _require_ordinary(real: str, found: os.stat_result) -> None:
     if not stat.S_ISREG(found.st_mode):
         raise InvalidConfiguration(
             f"{real} is a socket, a pipe or a device, which cannot be copied",
@@ -298,17 +324,18 @@ def _require_ordinary(real: Path, found: os.stat_result) -> None:
     if found.st_mode & (stat.S_ISUID | stat.S_ISGID):
         raise InvalidConfiguration(
             f"{real} is setuid or setgid, which nefia never copies",
-            hint=f"chmod ug-s {shlex.quote(str(real))}",
+            hint=f"chmod ug-s {shlex.quote(real)}",
         )
-    if found.st_nlink > 1 and not is_protected(real):
+    if found.st_nlink > 1 and not is_protected(Path(real)):
         raise Permission(
             f"{real} is a hard link, which another user may have made to expose any file",
             hint="replace it by a copy",
         )
 
 
-def _too_large(real: Path, limit: str) -> TooLarge:
+def _too_large(real: str, limit: str) -> TooLarge:
     return TooLarge(
         f"with {real}, the files: of the services have more than {limit}",
-        hint="name only configuration there, and install the rest on each node",
+        hint="build an image of a larger application, and run it with kind: compose "
+        "(docs/guides/compose.md)",
     )

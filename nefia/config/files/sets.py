@@ -11,17 +11,22 @@ The fields are part of the formats of pushes and backups.
 import os
 import re
 import stat
-from collections.abc import Iterable
-from functools import cache
+from collections.abc import Callable, Iterable
+from functools import cache, lru_cache
 from pathlib import Path
 from typing import Literal
 
 import msgspec
 from msgspec.structs import replace
 
-MAX_BYTES = 8 * 1024 * 1024
-MAX_ENTRIES = 2000
+from nefia.config.files.contents import Content
+
+MAX_BYTES = 128 * 1024 * 1024
+MAX_ENTRIES = 20_000
 """The limits for the files of all services together."""
+SMALL_BYTES = 8 * 1024 * 1024
+SMALL_ENTRIES = 2000
+"""Up to these limits of 0.10.0, the contents are held in memory, and travel within the sets."""
 MAX_DEPTH = 32
 MODES = {"file": 0o777, "directory": 0o1777, "link": 0o777}
 """The permissions that each kind of entry may have. No entry is setuid or setgid."""
@@ -34,12 +39,16 @@ class Entry(msgspec.Struct, frozen=True):
     """A file, a directory without its content, or a symlink, which is never followed."""
 
     kind: Literal["file", "directory", "link"]
-    content: bytes
+    content: Content
     """A file's content, or a link's target."""
     mode: int
     user: str
     group: str
     """The owners are names, since numbers differ between machines."""
+
+    @property
+    def target(self) -> str:
+        return os.fsdecode(bytes(self.content))
 
     @classmethod
     def link_to(cls, target: Path) -> Entry:
@@ -96,7 +105,7 @@ class FileSet(msgspec.Struct, frozen=True):
     def _origin(self, path: str) -> Path:
         """Return the place at the source from which one of `paths` was really read."""
         if self._is_link(path):
-            return Path(os.fsdecode(self.parents[path].content))
+            return Path(self.parents[path].target)
         return Path(path)
 
     def public_entries(self) -> set[str]:
@@ -112,11 +121,13 @@ class FileSet(msgspec.Struct, frozen=True):
 
         @cache
         def is_open(directory: str) -> bool:
-            above = _parents_of([Path(directory)]) | {directory}
-            return all(known[name].mode & stat.S_IXOTH for name in above if name in known)
+            if directory in known and not known[directory].mode & stat.S_IXOTH:
+                return False
+            above = os.path.dirname(directory)
+            return above == directory or is_open(above)
 
         readable = (path for path, entry in self.entries.items() if entry.mode & stat.S_IROTH)
-        return {path for path in readable if is_open(str(Path(path).parent))}
+        return {path for path in readable if is_open(os.path.dirname(path))}
 
     def without_bytecode(self) -> FileSet:
         """Return the set without the `BYTECODE` that nefia 0.8.0 and earlier have copied."""
@@ -127,13 +138,21 @@ class FileSet(msgspec.Struct, frozen=True):
         }
         return replace(self, entries=entries)
 
+    def with_contents(self, new: Callable[[str, Content], Content]) -> FileSet:
+        """Return the set with another content for each file, given its path and its content."""
+        entries = {
+            path: replace(it, content=new(path, it.content)) if it.kind == "file" else it
+            for path, it in self.entries.items()
+        }
+        return replace(self, entries=entries)
+
     def followed(self, path: str) -> str:
         """Return the entry that `path` leads to, through symlinks among the entries."""
         for _ in self.entries:
             entry = self.entries.get(path)
             if entry is None or entry.kind != "link":
                 break
-            path = os.path.normpath(os.path.join(os.path.dirname(path), os.fsdecode(entry.content)))
+            path = os.path.normpath(os.path.join(os.path.dirname(path), entry.target))
         return path
 
     def moved(self, old: str | Path, new: str | Path) -> FileSet:
@@ -168,7 +187,7 @@ class FileSet(msgspec.Struct, frozen=True):
         return parents
 
 
-def contents_of(sets: Iterable[FileSet]) -> dict[str, bytes]:
+def contents_of(sets: Iterable[FileSet]) -> dict[str, Content]:
     """Return the content of each regular file by its path."""
     entries = (pair for each in sets for pair in each.entries.items())
     return {path: entry.content for path, entry in entries if entry.kind == "file"}
@@ -187,7 +206,7 @@ def is_within(path: str, top: str) -> bool:
 def rebased(path: str, top: str, new_top: str) -> str:
     """Return a normal path that `is_within` `top` as if that were `new_top`."""
     rest = path.removeprefix(top).removeprefix("/")
-    return os.path.join(new_top, rest) if rest else new_top
+    return f"{new_top.removesuffix('/')}/{rest}" if rest else new_top
 
 
 def _parents_of(paths: Iterable[Path]) -> set[str]:
@@ -199,7 +218,13 @@ def _moved(text: str, old: str | Path, new: str | Path) -> str:
 
     For /etc/nefia, that changes `--config=/etc/nefia/app.conf`, but not `/srv/etc/nefia/app.conf`.
     """
+    return _mover(old, new)(text)
+
+
+@lru_cache(maxsize=8)
+def _mover(old: str | Path, new: str | Path) -> Callable[[str], str]:
     start_of_path = r"(?<![\w./-])"
-    pattern = start_of_path + re.escape(f"{Path(old)}/")
+    prefix = f"{Path(old)}/"
+    pattern = re.compile(start_of_path + re.escape(prefix))
     # In a replacement that is a string, `re` would take a backslash for an escape.
-    return re.sub(pattern, lambda _: f"{Path(new)}/", text)
+    return lambda text: pattern.sub(lambda _: f"{Path(new)}/", text) if prefix in text else text

@@ -9,17 +9,38 @@ import stat
 import time
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from functools import lru_cache
-from itertools import islice
 from pathlib import Path
 from typing import cast
 
-from nefia.config.files.sets import BYTECODE, MAX_ENTRIES
+from nefia.config.files.sets import BYTECODE, MAX_ENTRIES, Entry
 
 SETTLED_SECONDS = 2.0
 """A file that is younger may change again without another ctime, since that clock is coarse."""
-KEPT_SECONDS = 60
-"""How long a result is trusted at most. It also depends on the names of users and groups."""
+KEPT_SECONDS = 900
+"""How long a result is trusted at most. It also depends on the names of users and groups, which
+may come from elsewhere than `ACCOUNTS`."""
+ACCOUNTS = ("/etc/passwd", "/etc/group")
 MAX_REMEMBERED = 256
+
+_described: dict[str, tuple[tuple[int, ...], Entry]] = {}
+"""The last description of each file that is not held in memory, after its stamp, by real path."""
+
+
+def described_once(real: str, found: os.stat_result, describe: Callable[[], Entry]) -> Entry:
+    """Return `describe()`, from an earlier call if the file that `found` is of has not changed.
+
+    A push looks at the disk about ten times, and most of an application stays as it was.
+    """
+    stamp = found.st_dev, found.st_ino, found.st_ctime_ns
+    if (known := _described.get(real)) and known[0] == stamp:
+        return known[1]
+    is_settled = found.st_ctime <= time.clock_gettime(time.CLOCK_REALTIME) - SETTLED_SECONDS
+    entry = describe()
+    if is_settled:
+        if real not in _described and len(_described) >= MAX_ENTRIES:
+            _described.clear()
+        _described[real] = stamp, entry
+    return entry
 
 
 def remembered[T](paths: Iterable[str], read: Callable[..., T], *arguments: Hashable) -> T:
@@ -43,15 +64,16 @@ def _stamp_of(paths: Iterable[str]) -> int | None:
     now = time.clock_gettime(time.CLOCK_REALTIME)
     facts: list[object] = [now // KEPT_SECONDS]
     try:
+        facts += [os.stat(each).st_ctime_ns for each in ACCOUNTS if os.path.exists(each)]
         for real in (Path(os.path.realpath(path)) for path in paths):
             facts.append(real)
             if not os.path.lexists(real):
                 continue
             facts += [(it.st_mode, it.st_uid, it.st_gid) for it in map(os.stat, real.parents)]
-            found = [*islice(_statuses(real), MAX_ENTRIES + 1)]
-            if len(found) > MAX_ENTRIES or any(it.st_ctime > now - SETTLED_SECONDS for it in found):
-                return None
-            facts += [(it.st_dev, it.st_ino, it.st_ctime_ns) for it in found]
+            for count, found in enumerate(_statuses(real)):
+                if count >= MAX_ENTRIES or found.st_ctime > now - SETTLED_SECONDS:
+                    return None
+                facts.append(hash((found.st_dev, found.st_ino, found.st_ctime_ns)))
     except OSError:
         return None
     return hash(tuple(facts))

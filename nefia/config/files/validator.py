@@ -24,6 +24,8 @@ from nefia.config.files.places import failing_as
 from nefia.config.files.sets import FileSet
 
 VALIDATE_SECONDS = 10.0
+SECONDS_PER_ENTRY = 0.002
+"""The further time for building the view."""
 INHERITED = ("PATH", "LANG", "LC_ALL", "TZ", "HOME", "USER", "LOGNAME")
 
 
@@ -57,7 +59,8 @@ def run_in_view(
     inherited = {name: os.environ[name] for name in INHERITED if name in os.environ}
     with failing_as(command[0], "run"), tempfile.TemporaryDirectory() as root:
         job = view.Job(root, [*changes], command, inherited, env, *account)
-        return _run(msgspec.msgpack.encode(job), seconds or VALIDATE_SECONDS)
+        building = SECONDS_PER_ENTRY * sum(each.new.count() for each in changes if each.new)
+        return _run(msgspec.msgpack.encode(job), (seconds or VALIDATE_SECONDS) + building)
 
 
 def _run(job: bytes, seconds: float) -> tuple[int | None, bytes]:

@@ -20,6 +20,7 @@ from pathlib import Path
 import msgspec
 
 from nefia.base.accounts import other_groups
+from nefia.base.errors import NefiaError
 from nefia.base.linux import checked
 from nefia.config.files.changes import Change
 from nefia.config.files.places import opened
@@ -51,6 +52,8 @@ def execute(job: Job) -> str:
     try:
         if job.changes:
             _enter_view(Path(job.root), {Path(each.path): each for each in job.changes})
+    except NefiaError as error:
+        return error.message
     except OSError as error:
         return (
             "cannot create the mount namespace in which it would see the new files "
@@ -101,7 +104,7 @@ def _imitate(real: Path, copy: Path, changes: Mapping[Path, Change]) -> None:
                 (copy / name).mkdir()
                 _imitate(real / name, copy / name, inner)
             elif last.new:
-                last.new.create(directory, name)
+                last.new.create(directory, name, syncs=False)
         if (own := changes.get(real)) and own.new:
             own.new.own(directory)
         else:

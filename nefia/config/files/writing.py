@@ -13,6 +13,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from nefia.base.errors import Permission
+from nefia.base.linux import syncfs
 from nefia.config.files.changes import (
     Change,
     Tree,
@@ -21,6 +22,7 @@ from nefia.config.files.changes import (
     owners_of,
     with_parents,
 )
+from nefia.config.files.contents import Content
 from nefia.config.files.places import (
     REPLACED,
     STAGED,
@@ -32,10 +34,13 @@ from nefia.config.files.places import (
     resolve,
 )
 from nefia.config.files.reading import current, directories_within
-from nefia.config.files.sets import Entry, FileSet
+from nefia.config.files.sets import Entry, FileSet, is_within
 from nefia.config.files.validator import run_validator
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import File
+
+MAX_SYNCED_SINGLY = 100
+"""More entries are made durable together. A sync of each of 20,000 would take minutes."""
 
 
 class ReadOnly(Permission):
@@ -76,6 +81,8 @@ def apply(config: Config, sets: Sequence[FileSet], changes: Sequence[Change]) ->
         directories |= _directories_of(sets)
     _tidy(directories)
     replacements = [change for change in changes if not change.keeps_content]
+    count = sum(change.new.count() if change.new else 1 for change in replacements)
+    syncs = count <= MAX_SYNCED_SINGLY
     try:
         with ExitStack() as undo:
             # A directory's new mode may be all that protects a key which is staged in it.
@@ -83,15 +90,21 @@ def apply(config: Config, sets: Sequence[FileSet], changes: Sequence[Change]) ->
                 if change.old and change.new and change.keeps_content:
                     path = Path(change.path)
                     with failing_as(path, "replaced"):
-                        undo.callback(_own, path, Tree(change.old, *owners_of(path, change.old)))
+                        undo.callback(
+                            _own, path, Tree(change.old, *owners_of(change.path, change.old))
+                        )
                         _own(path, change.new)
             undo.callback(_tidy, directories)
             for change in replacements:
                 with failing_as(change.path, "written"):
-                    _stage(change)
+                    _stage(change, syncs=syncs)
+            if not syncs:
+                _sync_file_systems(replacements)
             for change in replacements:
                 with failing_as(change.path, "replaced"):
-                    _swap(change, undo)
+                    _swap(change, undo, syncs=syncs)
+            if not syncs:
+                _sync_file_systems(replacements)
             undo.pop_all()
     except OSError as error:  # Only the undoing raises this.
         raise Permission(
@@ -104,14 +117,14 @@ def apply(config: Config, sets: Sequence[FileSet], changes: Sequence[Change]) ->
     return [change.path for change in changes]
 
 
-def overwritten(config: Config, sets: Sequence[FileSet]) -> dict[str, bytes]:
+def overwritten(config: Config, sets: Sequence[FileSet]) -> dict[str, Content]:
     """Return the contents of the files that `install` would replace or delete, by path."""
     return {
         path: entry.content
         for old, new in zip(current(config, sets), sets, strict=True)
         for path, entry in old.entries.items()
         if entry.kind == "file"
-        and any(Path(path).is_relative_to(each) for each in new.paths if each in new.entries)
+        and any(is_within(path, each) for each in new.paths if each in new.entries)
         and (path not in new.entries or new.entries[path].content != entry.content)
     }
 
@@ -138,18 +151,28 @@ def _shown(files: Mapping[Path, File]) -> list[Change]:
             if path.read_bytes() == file.content:
                 continue
         entry = Entry("file", file.content, file.mode, user, file.group or group)
-        new[Path(os.path.realpath(path))] = entry
+        new[os.path.realpath(path)] = entry
     return changes_between({}, with_parents(new, {}))
 
 
-def _stage(change: Change) -> None:
+def _sync_file_systems(changes: Iterable[Change]) -> None:
+    synced = set()
+    for directory in {os.path.dirname(change.path) for change in changes}:
+        with failing_as(directory, "written"), opened(directory) as descriptor:
+            device = os.fstat(descriptor).st_dev
+            if device not in synced:
+                syncfs(descriptor)
+                synced.add(device)
+
+
+def _stage(change: Change, *, syncs: bool) -> None:
     path = Path(change.path)
     if change.new:
         with opened(path.parent) as parent:
-            change.new.create(parent, hidden(path, STAGED))
+            change.new.create(parent, hidden(path, STAGED), syncs=syncs)
 
 
-def _swap(change: Change, undo: ExitStack) -> None:
+def _swap(change: Change, undo: ExitStack, *, syncs: bool) -> None:
     """Make one change, and add its reversal to `undo`."""
     path = Path(change.path)
     old = change.old
@@ -163,12 +186,12 @@ def _swap(change: Change, undo: ExitStack) -> None:
             os.link(
                 path.name, replaced, src_dir_fd=parent, dst_dir_fd=parent, follow_symlinks=False
             )
-        _rename(path.parent, staged, path.name, undo, back=(replaced, path.name))
+        _rename(path.parent, staged, path.name, undo, back=(replaced, path.name), syncs=syncs)
         return
     if old:
-        _rename(path.parent, path.name, replaced, undo, back=(replaced, path.name))
+        _rename(path.parent, path.name, replaced, undo, back=(replaced, path.name), syncs=syncs)
     if new:
-        _rename(path.parent, staged, path.name, undo, back=(path.name, staged))
+        _rename(path.parent, staged, path.name, undo, back=(path.name, staged), syncs=syncs)
 
 
 def _own(directory: Path, tree: Tree) -> None:
@@ -177,14 +200,21 @@ def _own(directory: Path, tree: Tree) -> None:
 
 
 def _rename(
-    directory: Path, source: str, target: str, undo: ExitStack | None, back: tuple[str, str]
+    directory: Path,
+    source: str,
+    target: str,
+    undo: ExitStack | None,
+    back: tuple[str, str],
+    *,
+    syncs: bool = True,
 ) -> None:
-    """Rename durably. `back` is the renaming that reverses it."""
+    """Rename an entry. `back` is the renaming that reverses it."""
     with opened(directory) as parent:
         os.rename(source, target, src_dir_fd=parent, dst_dir_fd=parent)
         if undo is not None:
             undo.callback(_rename, directory, *back, None, back)
-        os.fsync(parent)
+        if syncs:
+            os.fsync(parent)
 
 
 def _directories_of(sets: Sequence[FileSet]) -> set[Path]:

@@ -6,6 +6,7 @@
 * `changes` describes that for the operator, without secrets.
 * `outline` finds the services that it changes, and `fallback` the way back if those fail.
 * `store` keeps bundles on disk, and installs a plan so that a crash leaves no half of it.
+* `bodies` keeps the contents of large bundles, which are never held in memory.
 * `history` names, verifies and prunes the kept versions.
 * `installation` puts those steps together, and keeps what they overwrite.
 * `loaded` remembers what the services have read, which the operator may have edited since.
@@ -15,3 +16,5 @@ All of it blocks on the disk, so the daemon calls it in a thread.
 
 DIRECTORY = ".push"
 """The directory of `store`, beside nefia.yaml."""
+BUNDLE = ".bundle"
+"""The ending of a stored bundle's name."""

@@ -2,7 +2,7 @@
 
 `nefia config push` packs a bundle, and signs its digest. Only the signed digest goes into the Raft
 log, since the files hold secrets. An encoded bundle is one byte for its format, and then
-MessagePack.
+MessagePack. A large one has a header between the two, and the content of its `files:` in a *body*.
 """
 
 import os
@@ -14,10 +14,12 @@ from msgspec import UNSET, UnsetType
 
 from nefia.base.errors import InvalidConfiguration, NewerFormat, TooLarge
 from nefia.base.text import format_size
+from nefia.config.files.body import Body, is_large
 from nefia.config.files.data import data_faults, refuse
 from nefia.config.files.reading import collect
 from nefia.config.files.sets import FileSet
 from nefia.config.parsing.services_block import services_block
+from nefia.config.push.bodies import FORMAT_WITH_BODY, HEADER, Bodies
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import (
     MAX_FILE_BYTES,
@@ -36,6 +38,7 @@ FORMAT = 1
 FORMAT_WITH_SETS = 2
 """For a bundle with `file_sets`. An older nefia must refuse it, instead of skipping that field."""
 MAX_BUNDLE_BYTES = MAX_FILE_BYTES
+"""It does not count the body."""
 SALT_BYTES = 16
 
 
@@ -67,22 +70,29 @@ class Bundle(msgspec.Struct, frozen=True):
     def rollback_of(self) -> str:
         return self.origin.rollback_of if self.origin else ""
 
+    def body(self) -> Body | None:
+        return Body(self.file_sets) if is_large(self.file_sets) else None
+
     def encode(self) -> bytes:
         fields = msgspec.structs.asdict(self)
         given = {key: value for key, value in fields.items() if value not in ((), UNSET)}
-        bundle_format = FORMAT_WITH_SETS if self.file_sets else FORMAT
-        return bytes([bundle_format]) + msgspec.msgpack.encode(given)
+        header = bytes([FORMAT_WITH_SETS if self.file_sets else FORMAT])
+        if body := self.body():
+            header = HEADER.pack(FORMAT_WITH_BODY, body.name, body.size)
+            given["file_sets"] = body.described_sets()
+        return header + msgspec.msgpack.encode(given)
 
     @classmethod
     def decode(cls, data: bytes) -> Bundle:
         """Undo `encode`. Raises NewerFormat and InvalidConfiguration."""
-        if data[0] not in (FORMAT, FORMAT_WITH_SETS):
+        if data[0] not in (FORMAT, FORMAT_WITH_SETS, FORMAT_WITH_BODY):
             raise NewerFormat(
-                f"the pushed files have format {data[0]}, and this nefia knows {FORMAT_WITH_SETS}",
+                f"the pushed files have format {data[0]}, and this nefia knows {FORMAT_WITH_BODY}",
                 hint="upgrade nefia on this node",
             )
+        start = HEADER.size if data[0] == FORMAT_WITH_BODY else 1
         try:
-            return msgspec.msgpack.decode(data[1:], type=cls)
+            return msgspec.msgpack.decode(memoryview(data)[start:], type=cls)
         except ValueError as error:
             raise InvalidConfiguration(f"the pushed files are corrupt: {error}") from None
 
@@ -100,10 +110,12 @@ def digest_of(data: bytes) -> bytes:
     return sha256(data).digest()
 
 
-def pack(config: Config, salt: bytes, origin: Origin | UnsetType = UNSET) -> bytes:
+def pack(
+    config: Config, salt: bytes, origin: Origin | UnsetType = UNSET, *, keeps_body: bool = False
+) -> bytes:
     """Return the encoded bundle of a validated configuration. Equal files give equal bytes.
 
-    Raises InvalidConfiguration, Permission and TooLarge.
+    With `keeps_body`, the body is stored, if there is one. Raises NefiaError.
     """
     paths = [Path(os.path.abspath(each)) for each in files_of(config) if is_inside(config, each)]
     for path in paths:
@@ -116,7 +128,11 @@ def pack(config: Config, salt: bytes, origin: Origin | UnsetType = UNSET) -> byt
     mode = read_files(config, [config.path])[config.path].mode
     named = {str(path): file for path, file in files.items()}
     directory = str(directory_of(config))
-    return _limited(Bundle(salt, directory, services, named, mode, collect(config), origin))
+    bundle = Bundle(salt, directory, services, named, mode, collect(config), origin)
+    data = _limited(bundle)
+    if keeps_body and (body := bundle.body()):
+        Bodies(config.path).keep(body)
+    return data
 
 
 def repack(kept: Bundle, salt: bytes, origin: Origin | UnsetType) -> bytes:
@@ -129,7 +145,6 @@ def _limited(bundle: Bundle) -> bytes:
     if len(data) > MAX_BUNDLE_BYTES:
         raise TooLarge(
             f"the services' files are larger than {format_size(MAX_BUNDLE_BYTES)} together",
-            hint="keep large files outside the configuration directories, and install them on "
-            "each node",
+            hint="list large files in files:, which holds more",
         )
     return data

@@ -23,8 +23,10 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from nefia.base.encodings import decode_text
+from nefia.base.errors import NefiaError
 from nefia.base.text import format_size, printable
-from nefia.config.files.sets import FileSet
+from nefia.config.files.contents import PRIVATE_KEY, Content
+from nefia.config.files.sets import FileSet, is_within
 from nefia.config.parsing.services_block import same
 from nefia.config.parsing.spelling import Spelled
 from nefia.config.push.plan import PushPlan
@@ -88,7 +90,7 @@ def describe(before: PushPlan, after: PushPlan, *, reveal: bool = False) -> list
             new_side = _of_file(file, is_tunnel)
             if str(path) in secret_paths:
                 new_side = new_side._replace(is_secret=True)
-            lines += _file(path, old_side, new_side, reveal)
+            lines += _file(str(path), old_side, new_side, reveal)
     lines += _sets(before.file_sets, after.file_sets, secret_paths, reveal)
     lines += _absent(before, after)
     lines = [line.replace("\t", "    ") for line in lines]
@@ -117,15 +119,15 @@ def hidden_differences(old: PushPlan, new: PushPlan) -> list[str]:
         sides = [each[path] for each in (before, after) if path in each]
         is_equal = len(sides) > 1 and sides[0].content == sides[1].content
         if not is_equal and any(it.is_secret and it.kind != "directory" for it in sides):
-            found.append(str(path))
+            found.append(path)
     return list(dict.fromkeys(found))
 
 
-def _all_sides(plan: PushPlan, secret_paths: Container[str]) -> dict[Path, _Side]:
+def _all_sides(plan: PushPlan, secret_paths: Container[str]) -> dict[str, _Side]:
     sides = _entries(plan.file_sets, secret_paths)
     for path, file in plan.files.items():
         side = _of_file(file, is_tunnel=False)
-        sides[path] = side._replace(is_secret=side.is_secret or str(path) in secret_paths)
+        sides[str(path)] = side._replace(is_secret=side.is_secret or str(path) in secret_paths)
     return sides
 
 
@@ -221,7 +223,7 @@ class _Side(NamedTuple):
     """What is at one path, before or after."""
 
     kind: str
-    content: bytes
+    content: Content
     access: str
     """The mode and the owners, in words."""
     is_secret: bool
@@ -230,20 +232,20 @@ class _Side(NamedTuple):
 def _of_file(file: File, is_tunnel: bool) -> _Side:
     """A file that not everybody may read is secret. In a tunnel's file, only the keys are."""
     access = f"mode {file.mode:04o}" + (f", group {file.group}" if file.group else "")
-    is_public = bool(file.mode & stat.S_IROTH) and b"PRIVATE KEY" not in file.content
+    is_public = bool(file.mode & stat.S_IROTH) and PRIVATE_KEY not in file.content
     return _Side("file", file.content, access, not (is_public or is_tunnel))
 
 
-def _entries(sets: Sequence[FileSet], secret_paths: Container[str]) -> dict[Path, _Side]:
+def _entries(sets: Sequence[FileSet], secret_paths: Container[str]) -> dict[str, _Side]:
     found = {}
     for each in sets:
         public = each.public_entries()
         for path, entry in each.entries.items():
-            found[Path(path)] = _Side(
+            found[path] = _Side(
                 entry.kind,
                 entry.content,
                 f"mode {entry.mode:04o}, owner {entry.user}:{entry.group}",
-                path in secret_paths or path not in public or b"PRIVATE KEY" in entry.content,
+                path in secret_paths or path not in public or PRIVATE_KEY in entry.content,
             )
     return found
 
@@ -253,18 +255,24 @@ def _sets(
 ) -> Iterator[str]:
     old = _entries(before, secret_paths)
     new = _entries(after, secret_paths)
-    tops = [Path(top) for each in after for top in each.paths]
+    tops = [top for each in after for top in each.paths]
     arriving = {top for top in tops if top not in old and not reveal}
+    shown_lines = 0
     for path, side in new.items():
         was = old.get(path)
-        if was is None and arriving & {path, *path.parents}:
+        if was is None and (above := {top for top in arriving if is_within(path, top)}):
             # A whole program has no earlier version to be compared with.
-            if not arriving & {*path.parents}:
+            if above == {path}:
                 yield _arrival(path, new)
             continue
         # Secrecy also depends on the directories above, which a push leaves as they are.
         if was is None or was._replace(is_secret=side.is_secret) != side:
-            yield from _file(path, was, side, reveal)
+            if reveal or shown_lines <= MAX_LINES:
+                lines = [*_file(path, was, side, reveal)]
+                shown_lines += len(lines)
+                yield from lines
+            else:  # It is only counted, so its content is not read.
+                yield _heading(path, was, side, reveal)
     for each in after:
         # A file set has its own copy of `validate`, `env` and the account. In a kept version, that
         # copy may differ from the service's settings, so it is shown separately.
@@ -274,12 +282,12 @@ def _sets(
             command = variables + (words if reveal else _redacted(words))
             yield f"files of {each.service}: validated as {each.user or 'root'} by {command}"
     for path, side in old.items():
-        if path not in new and any(above in new for above in path.parents):
+        if path not in new and any(str(above) in new for above in Path(path).parents):
             yield f"{side.kind} {path}: removed"
 
 
-def _arrival(top: Path, entries: dict[Path, _Side]) -> str:
-    sides = [side for path, side in entries.items() if path.is_relative_to(top)]
+def _arrival(top: str, entries: dict[str, _Side]) -> str:
+    sides = [side for path, side in entries.items() if is_within(path, top)]
     size = format_size(sum(len(side.content) for side in sides))
     files = sum(side.kind != "directory" for side in sides)
     count = f"{files} {'file' if files == 1 else 'files'}, " if len(sides) > 1 else ""
@@ -298,20 +306,37 @@ def _validator(each: FileSet) -> tuple[object, ...]:
     return each.service, each.validate, each.env, each.user, each.group
 
 
-def _file(path: Path, old: _Side | None, new: _Side, reveal: bool) -> Iterator[str]:
+def _heading(path: str, old: _Side | None, new: _Side, reveal: bool) -> str:
     heading = f"{new.kind} {path}: {'changed' if old else 'added'}"
     if (old and old.access != new.access) or (reveal and not old):
         heading += f", {new.access}"
-    sides = [old, new] if old else [new]
-    is_text = all(len(it.content) <= MAX_COMPARED_BYTES and b"\0" not in it.content for it in sides)
+    return heading
+
+
+def _lines_of(side: _Side | None, reveal: bool) -> list[str] | None:
+    """Return None for a content that is not shown, or that is no longer on the disk."""
+    if side is None:
+        return []
+    if len(side.content) > MAX_COMPARED_BYTES or (side.is_secret and not reveal):
+        return None
+    try:
+        content = bytes(side.content)
+    except NefiaError:
+        return None
+    return None if b"\0" in content else decode_text(content, "replace").splitlines()
+
+
+def _file(path: str, old: _Side | None, new: _Side, reveal: bool) -> Iterator[str]:
+    heading = _heading(path, old, new, reveal)
     if new.kind == "directory" or (old and old.content == new.content):
         yield heading
-    elif not is_text or (not reveal and any(each.is_secret for each in sides)):
+        return
+    old_lines = _lines_of(old, reveal)
+    new_lines = _lines_of(new, reveal)
+    if old_lines is None or new_lines is None:
         yield f"{heading} (content hidden)"
     else:
         yield heading
-        old_lines = decode_text(old.content if old else b"", "replace").splitlines()
-        new_lines = decode_text(new.content, "replace").splitlines()
         diff = list(difflib.unified_diff(old_lines, new_lines, n=0, lineterm=""))
         for line in diff[2:]:  # The first two lines would name the files.
             if not line.startswith("@"):

@@ -16,10 +16,11 @@ from nefia.base.errors import Conflict, NefiaError
 from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.base.text import format_size
 from nefia.config.data_places import Place, local_data_of, places_by_service
-from nefia.config.files.sets import contents_of
+from nefia.config.files.sets import SMALL_BYTES, SMALL_ENTRIES, contents_of
 from nefia.config.kinds import kind_of
 from nefia.config.loader import load, services_in_text
 from nefia.config.push import bundle
+from nefia.config.push.bodies import body_named_by
 from nefia.config.push.bundle import Bundle, Origin, digest_of
 from nefia.config.push.changes import describe
 from nefia.config.push.history import History
@@ -35,6 +36,7 @@ from nefia.config.service_files import MAX_SCRIPT_BYTES, files_of, named_paths
 KEY_LEVELS = dict.fromkeys(("reload", "requires", "migrate", "migrate_timeout"), TRIALS_LEVEL)
 KEY_LEVELS |= dict.fromkeys(("schedule", "zone", "time_limit", "max_attempts"), TRIALS_LEVEL)
 """The feature level from which a member can load a service with each of these keys."""
+LARGE_FILES = f"files: of more than {SMALL_ENTRIES:,} entries or {format_size(SMALL_BYTES)}"
 
 
 @frozen
@@ -56,6 +58,10 @@ class Draft:
     """The services with `migrate`, unless this is a rollback."""
     scheduled: tuple[str, ...] = ()
     """The services with a `schedule`."""
+
+    @property
+    def is_large(self) -> bool:
+        return body_named_by(self.data) is not None
 
 
 def draft(
@@ -80,7 +86,7 @@ def draft(
         if source.is_staged:
             data = _staged(history, digest)
         else:
-            data = bundle.pack(config, source.salt, _origin(node_id, source))
+            data = bundle.pack(config, source.salt, _origin(node_id, source), keeps_body=True)
         places = places_by_service(config.services)
         local = local_data_of(config.services)
         migrating = tuple(each.name for each in config.services if getattr(each, "migrate", ()))
@@ -94,7 +100,7 @@ def draft(
     return Draft(
         data=data,
         has_file_sets=bool(plan.file_sets),
-        levels=_levels(plan),
+        levels=_levels(plan) | ({LARGE_FILES: TRIALS_LEVEL} if body_named_by(data) else {}),
         changes=describe(before, plan) if before else None,
         places=places,
         local=local,

@@ -15,6 +15,7 @@ from attrs import evolve
 
 from nefia.base.errors import DataDamaged, NefiaError, NotFound
 from nefia.base.text import quoted
+from nefia.config.push.bodies import BodyName
 from nefia.config.push.bundle import KIND, Bundle, digest_of
 from nefia.config.push.store import Kept, PushStore, Version
 from nefia.state.records import Statement
@@ -22,6 +23,8 @@ from nefia.tls.operator_key import require_signed
 
 KEPT_VERSIONS = 10
 """The limit on pushed versions, and also on overwritten states."""
+KEPT_BYTES = 512 * 1024 * 1024
+"""The limit on the bodies of all kept versions together. It holds four of the largest."""
 ID_CHARACTERS = 8
 
 
@@ -122,10 +125,17 @@ class History:
             kept = Kept(self.cluster_id, *version, now_s)
             first_edit = 1 if base else 0  # The state before the first push is "0", not "0.1".
             edit = max((each.edit + 1 for each in same_base), default=first_edit)
+            if body := state.body():
+                self.store.bodies.keep(body)
             self.add(evolve(kept, edit=edit), data)
 
+    def has_room_for(self, body: BodyName) -> bool:
+        kept = (self.store.body_of(each.version) for each in self.entries())
+        return sum(each.size for each in {body, *filter(None, kept)}) <= KEPT_BYTES
+
     def prune(self, last_good: int = 0) -> None:
-        """Keep the newest pushes, and the newest local edits that they have overwritten.
+        """Keep the newest pushes, and the newest local edits that they have overwritten, as far
+        as they fit into `KEPT_BYTES`.
 
         All else is deleted, except for the installed version and the last good one before it. A
         script's retries of a failed push would otherwise leave nothing to roll back to.
@@ -138,8 +148,17 @@ class History:
             newest_dropped = pushed[-KEPT_VERSIONS - 1]
             first = newest_dropped + 1
         edits = [each for each in entries[first:] if each.edit]
-        for each in entries[:first] + edits[:-KEPT_VERSIONS]:
-            is_last_good = each.is_pushed and self.name_of(each) == str(last_good)
-            if each.version != installed and not is_last_good:
+        too_old = entries[:first] + edits[:-KEPT_VERSIONS]
+
+        def must_stay(kept: Kept) -> bool:
+            is_last_good = kept.is_pushed and self.name_of(kept) == str(last_good)
+            return is_last_good or kept.version == installed
+
+        bodies = {self.store.body_of(each.version) for each in entries if must_stay(each)}
+        for each in (each for each in reversed(entries) if not must_stay(each)):
+            with_it = bodies | {self.store.body_of(each.version)}
+            if each in too_old or sum(body.size for body in with_it if body) > KEPT_BYTES:
                 self.store.forget(each.version)
+            else:
+                bodies = with_it
         self.store.tidy()

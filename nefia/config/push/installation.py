@@ -7,7 +7,7 @@ Each state of the files is a `PushPlan`. `describe(a, b)` is empty if installing
 change nothing.
 """
 
-from pathlib import Path
+import os
 
 from attrs import evolve
 
@@ -106,8 +106,8 @@ def is_untouched(config: Config, history: History) -> bool:
         return False
     installed_ns = history.store.installed_ns()
     try:
-        paths = [config.path, *plan.files, *map(Path, contents_of(plan.file_sets))]
-        return all(path.stat().st_ctime_ns <= installed_ns for path in paths)
+        paths = [str(config.path), *map(str, plan.files), *contents_of(plan.file_sets)]
+        return all(os.stat(path).st_ctime_ns <= installed_ns for path in paths)
     except OSError:
         return False
 

@@ -11,8 +11,8 @@ for their drift.
 
 import os
 from collections.abc import Iterable, Iterator, Mapping
-from pathlib import Path
 
+from nefia.config.files.contents import Content
 from nefia.config.files.sets import contents_of, is_within
 from nefia.config.push.plan import PushPlan
 from nefia.config.schema.service_base import ServiceBase
@@ -56,10 +56,10 @@ def _changed_twice(
 
 def _is_in_directory(plan: PushPlan, path: str) -> bool:
     tops = (top for each in plan.file_sets for top in each.paths if top in each.entries)
-    return any(Path(top) in Path(path).parents for top in tops)
+    return any(path != top and is_within(path, top) for top in tops)
 
 
-def _all_files(plan: PushPlan) -> dict[str, bytes]:
+def _all_files(plan: PushPlan) -> dict[str, Content]:
     return contents_of(plan.file_sets) | {
         str(path): file.content for path, file in plan.files.items()
     }

@@ -6,7 +6,8 @@ from typing import Any, Self
 import msgspec
 from attrs import evolve, frozen
 
-from nefia.config.files.sets import is_within
+from nefia.config.files.contents import digest_of_content
+from nefia.config.files.sets import Entry, is_within
 from nefia.config.files.users import files_used_by
 from nefia.config.loader import services_in_text
 from nefia.config.parsing.services_block import same
@@ -32,7 +33,7 @@ class Outline:
         sections = {str(it.get("name")): it for it in plan.services() if isinstance(it, dict)}
         files = {str(path): digest_of(file.content) for path, file in plan.files.items()}
         entries = {
-            path: digest_of(msgspec.msgpack.encode(entry))
+            path: _digest_of_entry(entry)
             for each in plan.file_sets
             for path, entry in each.entries.items()
         }
@@ -51,6 +52,12 @@ class Outline:
             if any(is_within(path, top) for path in paths for top in tops):
                 changed.add(service.name)
         return changed
+
+
+def _digest_of_entry(entry: Entry) -> bytes:
+    """It is the same whether or not the content is held in memory."""
+    facts = entry.kind, digest_of_content(entry.content), entry.mode, entry.user, entry.group
+    return digest_of(msgspec.msgpack.encode(facts))
 
 
 def _paths_of(

@@ -32,6 +32,7 @@ from nefia.config.loader import load
 from nefia.config.parsing.services_block import services_block, services_in, with_services_of
 from nefia.config.parsing.writer import move_paths, with_paths
 from nefia.config.privacy import OWNER_AND_GROUP
+from nefia.config.push.bodies import Bodies
 from nefia.config.push.bundle import Bundle
 from nefia.config.push.replaced_keys import require_no_own_tunnel, require_no_replaced_key
 from nefia.config.schema.compose import ComposeConfig, companion_files, sections_of_projects
@@ -85,9 +86,11 @@ class PushPlan:
             for path, file in bundle.files.items()
         }
         services = there.sub(lambda _: here, bundle.services)
-        sets = tuple(
-            each.without_bytecode().moved(bundle.directory, here) for each in bundle.file_sets
-        )
+        sets = bundle.file_sets
+        if body := bundle.body():
+            assert config.path is not None
+            sets = body.sets_at(os.path.realpath(Bodies(config.path).path_of(body.name)))
+        sets = tuple(each.without_bytecode().moved(bundle.directory, here) for each in sets)
         # Narrow the modes as the writer will, so that the plan equals the installed files. If that
         # fails, the writer reports the error.
         with suppress(NefiaError):
@@ -221,8 +224,8 @@ class PushPlan:
                 copy_of(path).write_bytes(file.content)
                 copy_of(path).chmod(file.mode)
             loaded = self._with_env_files(_load(config, copy_of(draft)))
-            entries = [Path(path) for each in self.file_sets for path in each.entries]
-            arriving = {str(path) for path in (*self.files, *entries) if not path.exists()}
+            entries = [path for each in self.file_sets for path in each.entries]
+            arriving = {it for it in (*map(str, self.files), *entries) if not os.path.exists(it)}
             missing = [each.replace(str(trial), "") for each in lacking(loaded, arriving)]
             return loaded, missing, missing_links(config.node_id, loaded.services)
         except InvalidConfiguration as error:
@@ -235,7 +238,7 @@ class PushPlan:
     def _with_env_files(self, loaded: Config) -> Config:
         """Give the services the variables that the plan's files have, which may set their PATH."""
         contents = {
-            path: entry.content
+            path: bytes(entry.content)
             for each in self.file_sets
             for path in self.env_files()
             if (entry := each.entries.get(each.followed(path))) and entry.kind == "file"
@@ -254,7 +257,7 @@ class PushPlan:
         contents |= {str(path): file.content for path, file in self.files.items()}
         tunnels = sections_of_tunnels(self.services())
         paths = {str(each["name"]): os.path.normpath(str(each["config"])) for each in tunnels}
-        return {name: contents[path] for name, path in paths.items() if path in contents}
+        return {name: bytes(contents[path]) for name, path in paths.items() if path in contents}
 
     def env_files(self) -> set[str]:
         """Return the paths of the services' environment files."""

@@ -23,7 +23,8 @@ from attrs import frozen
 
 from nefia.base.atomic_files import sync_directory
 from nefia.base.errors import Permission
-from nefia.config.push import DIRECTORY
+from nefia.config.push import BUNDLE, DIRECTORY
+from nefia.config.push.bodies import Bodies, BodyName, body_named_in
 from nefia.config.service_files import File
 from nefia.tls.keystore import write_file
 
@@ -33,7 +34,6 @@ JOURNAL = "journal.json"
 PENDING = "pending.json"
 REPLACED = "replaced"
 """The directory in which nefia 0.2.0 has left the files that it last overwrote."""
-BUNDLE = ".bundle"
 DESCRIPTION = ".kept"
 
 
@@ -72,6 +72,7 @@ class PushStore:
 
     def __init__(self, config_path: Path) -> None:
         self._directory = Path(os.path.abspath(config_path)).with_name(DIRECTORY)
+        self.bodies = Bodies(config_path)
 
     def installed(self) -> Version:
         """Return the version of the files. An unreadable record counts as none."""
@@ -90,6 +91,9 @@ class PushStore:
     def bundle(self, version: Version) -> bytes | None:
         """Return the stored bundle, which the caller must verify, or None."""
         return self._read(_stem(version) + BUNDLE)
+
+    def body_of(self, version: Version) -> BodyName | None:
+        return body_named_in(self._directory / (_stem(version) + BUNDLE))
 
     def keep(self, version: Version, data: bytes) -> None:
         """Store a bundle durably, until `forget` or `tidy`."""
@@ -137,13 +141,17 @@ class PushStore:
                 (self._directory / (_stem(version) + suffix)).unlink()
 
     def tidy(self) -> None:
-        """Delete the bundles of pushes that were never committed, and no longer can be."""
+        """Delete the bundles of pushes that were never committed, and no longer can be.
+
+        Their bodies go too, and those of the forgotten versions.
+        """
         installed = self.installed().number
         for each in self._directory.glob(f"*-*{BUNDLE}"):
             with suppress(OSError, ValueError):
                 is_past = int(each.name.partition("-")[0]) < installed
                 if is_past and not each.with_suffix(DESCRIPTION).exists():
                     each.unlink()
+        self.bodies.sweep()
 
     def pending(self) -> bytes | None:
         """Return the push that this node has begun and not finished, if there is one."""

@@ -6,19 +6,23 @@ no witness gets it.
 """
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
 import trio
 
 from nefia.base.errors import NefiaError, NotFound, PeerUnreachable, Permission
-from nefia.config.push.bundle import MAX_BUNDLE_BYTES, digest_of
+from nefia.base.feature_levels import TRIALS_LEVEL
+from nefia.config.files.body import Body
+from nefia.config.push.bodies import body_named_by
+from nefia.config.push.bundle import MAX_BUNDLE_BYTES, Bundle, digest_of
 from nefia.config.push.history import History
 from nefia.config.push.store import PushStore, Version
 from nefia.node.node import Node
 from nefia.provisioning.clocks_and_io import Surroundings
 from nefia.provisioning.push import messages
-from nefia.provisioning.push.messages import CHUNK_BYTES, Answer, Fetch
+from nefia.provisioning.push.messages import CHUNK_BYTES, Answer, Fetch, FetchBody
 
 FETCH_SECONDS = 10.0
 """The time limit for one chunk of a bundle."""
@@ -36,6 +40,7 @@ class Bundles:
         self._in_thread = outside.in_thread
         self.on_disk = partial(outside.in_thread, limiter=trio.CapacityLimiter(1))
         """Runs one function at a time, even if an earlier caller was cancelled."""
+        self._one_body = trio.Lock()
 
     def history(self) -> History:
         return History(self._config_path, self._node().cluster_id)
@@ -66,33 +71,44 @@ class Bundles:
 
     async def obtain(self, version: Version, sources: Iterable[str]) -> bytes:
         """Return a bundle that is durable here, fetching it if needed. Raises NefiaError."""
-        if data := await self.on_disk(self.stored, version):
+        if data := await self.whole(version):
             return data
         data = await self.fetch(version, sources)
         await self.on_disk(self.store.keep, version, data)
         return data
+
+    async def whole(self, version: Version) -> bytes | None:
+        """Return a bundle if it is stored here, with its body. Raises NefiaError."""
+        data = await self.on_disk(self.stored, version)
+        return data if data and not await self._lacking_body(data) else None
 
     def stored(self, version: Version) -> bytes | None:
         data = self.store.bundle(version)
         return data if data and digest_of(data) == version.digest else None
 
     async def fetch(self, version: Version, sources: Iterable[str]) -> bytes:
-        """Return a bundle from the first source that has it whole. Raises NotFound."""
+        """Return a bundle from the first source that has it whole, and store its body.
+
+        Raises NotFound.
+        """
         if data := self.offered.get(version.digest):
             return data
         reasons = []
         for peer in sources:
             try:
-                return await self.fetch_from(peer, version)
+                data = await self.fetch_from(peer, version)
+                await self.fetch_body_from(peer, data)
             except NefiaError as error:
                 reasons.append(f"{peer}: {error.message}")
+            else:
+                return data
         raise NotFound(
             f"no reachable member has sent the files ({'; '.join(reasons) or 'none is connected'})",
             hint="start a member that has them, or run nefia config push again",
         )
 
     async def fetch_from(self, peer: str, version: Version) -> bytes:
-        """Fetch a bundle from one member, chunk by chunk.
+        """Fetch a bundle from one member, chunk by chunk, but not its body.
 
         Raises NotFound if the member lacks it, Permission if its digest is wrong, and the errors
         of `messages.ask`.
@@ -108,6 +124,41 @@ class Bundles:
             raise Permission("its files are not those that the operator has signed")
         return data
 
+    async def fetch_body_from(self, peer: str, data: bytes) -> None:
+        """Store the body of a bundle, if it has one that is not here. Raises like `fetch_from`."""
+        if not body_named_by(data):
+            return
+        bodies = self.store.bodies
+        async with self._one_body:
+            if (body := await self._lacking_body(data)) is None:
+                return
+            unfinished = await self._in_thread(bodies.begin, body)
+            try:
+                for offset in range(0, body.size, CHUNK_BYTES):
+                    request = FetchBody(body.name, offset)
+                    answer = await messages.ask(self._node(), peer, request, FETCH_SECONDS)
+                    await self._in_thread(bodies.extend, unfinished, answer.data)
+                await self._in_thread(bodies.finish, unfinished, body)
+            except NefiaError:  # After a cancellation, `Bodies.sweep` deletes it.
+                with suppress(NefiaError):
+                    await self._in_thread(unfinished.unlink)
+                raise
+
+    async def _lacking_body(self, data: bytes) -> Body | None:
+        def lacking() -> Body | None:
+            body = Bundle.decode(data).body()
+            return None if body is None or self.store.bodies.has(body) else body
+
+        return await self._in_thread(lacking) if body_named_by(data) else None
+
+    async def send_body(self, peer: str, name: bytes, offset: int) -> Answer:
+        """Answer a `FetchBody`. Raises NotFound and Permission."""
+        self.require_may_lead(peer)
+        piece = await self._in_thread(self.store.bodies.piece, name, offset)
+        if piece is None:
+            raise NotFound("it does not have them")
+        return Answer(data=piece)
+
     async def send(self, peer: str, version: Version, offset: int) -> Answer:
         """Answer a `Fetch`. Raises NotFound and Permission."""
         self.require_may_lead(peer)
@@ -115,4 +166,7 @@ class Bundles:
         data = self.offered.get(version.digest) or await self._in_thread(self.store.bundle, version)
         if data is None:
             raise NotFound("it does not have them")
-        return Answer(data=data[offset:][:CHUNK_BYTES])
+        # No such bundle is pushed below that level, but this node may have kept its own files.
+        if body_named_by(data) and self._node().replica.feature_level < TRIALS_LEVEL:
+            raise NotFound("they are too large for a member of 0.10.0")
+        return Answer(data=data[offset : offset + CHUNK_BYTES])

@@ -14,6 +14,7 @@ import structlog
 import trio
 
 from nefia.base.errors import NefiaError, NotFound, PeerUnreachable, Permission
+from nefia.config.push.bodies import body_named_by
 from nefia.config.push.bundle import Bundle
 from nefia.config.push.history import KEPT_VERSIONS, History
 from nefia.config.push.store import Kept, Version
@@ -119,10 +120,15 @@ class Collector:
     async def _take_from(self, peer: str, missing: set[int]) -> None:
         history = self._bundles.history()
         on_disk = self._bundles.on_disk
-        for kept in await self._kept_by(peer):
+        for kept in reversed(await self._kept_by(peer)):  # The newest get the room.
             if kept.number in missing and await on_disk(_is_wanted, history, kept):
                 try:
                     data = await self._bundles.fetch_from(peer, kept.version)
+                    if (body := body_named_by(data)) and not await on_disk(
+                        history.has_room_for, body
+                    ):
+                        continue
+                    await self._bundles.fetch_body_from(peer, data)
                 except NotFound, Permission:  # Its copy is damaged. Its others may be whole.
                     continue
                 await on_disk(history.add, kept, data)

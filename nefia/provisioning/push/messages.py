@@ -9,12 +9,13 @@ from typing import Any, TypeAlias
 from attrs import frozen
 
 from nefia.base.errors import NotMember, PeerUnreachable, Permission
+from nefia.config.files.contents import PIECE_BYTES
 from nefia.config.push.store import Kept
 from nefia.net.call import Call, UnknownCall
 from nefia.node.node import Node
 from nefia.state.records import Statement
 
-CHUNK_BYTES = 1024 * 1024
+CHUNK_BYTES = PIECE_BYTES
 MAX_REQUEST_BYTES = 4096
 MAX_ANSWER_BYTES = CHUNK_BYTES + 4096
 UNDONE = "was changed here, and that is undone: "
@@ -71,6 +72,14 @@ class Fetch:
 
 
 @frozen
+class FetchBody:
+    """Like `Fetch`, for the body of a large bundle."""
+
+    name: bytes
+    offset: int
+
+
+@frozen
 class Await:
     """Answer once this version is in force, or with the reason why it is not."""
 
@@ -103,7 +112,9 @@ class KeptVersions:
 
 LIST_KEPT = Call(61, ListKept, KeptVersions, max_answer_bytes=16 * 1024)
 
-Request: TypeAlias = Check | Compare | Locate | Store | ReviewFallback | Fetch | Await | Confirm
+Request: TypeAlias = (
+    Check | Compare | Locate | Store | ReviewFallback | Fetch | FetchBody | Await | Confirm
+)
 CALLS: dict[type[Request], Call[Any, Answer]] = {
     kind: Call(
         number,
@@ -123,6 +134,7 @@ CALLS: dict[type[Request], Call[Any, Answer]] = {
         (63, ReviewFallback, 12),
         (69, Locate, 11),
         (70, Compare, 12),  # It was 62 up to 0.10.0, whose answers mean something else.
+        (71, FetchBody, 12),
     )
 }
 

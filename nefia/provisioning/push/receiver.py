@@ -46,6 +46,7 @@ from nefia.provisioning.push.messages import (
     Compare,
     Confirm,
     Fetch,
+    FetchBody,
     Locate,
     Request,
     ReviewFallback,
@@ -108,7 +109,7 @@ class Receiver:
         self._attempted = trio.Event()
         """Set and replaced after each such attempt."""
         self.is_installing = False
-        """True while fetched files are being validated, written and loaded."""
+        """True while fetched files are being verified, validated, written and loaded."""
         self._has_started = False
         self.loaded = Loaded()
         self.collector = Collector(
@@ -200,8 +201,15 @@ class Receiver:
             self.in_force = version
             self.problem = ""
 
+        # To verify and to note large files takes seconds, for which a leader must not step down.
+        self.is_installing = True
         try:
-            await self._install(statement, await self._obtain(version), release)
+            data = await self.bundles.whole(version)
+            if data is None:
+                self.is_installing = False
+                data = await self._obtain(version)
+                self.is_installing = True
+            await self._install(statement, data, release)
         except NefiaError as error:
             first_line = error.message.partition("\n")[0]
             problem = "; ".join(filter(None, (first_line, error.hint)))
@@ -212,6 +220,8 @@ class Receiver:
             _log.info("push_installed", version=version.number)
             await self.note_reload(is_pushed=True)
             self.collector.wake()
+        finally:
+            self.is_installing = False
         self._attempted.set()
         self._attempted = trio.Event()
         return not self.problem
@@ -226,14 +236,10 @@ class Receiver:
         now_s = int(self._outside.utc().timestamp())
         history = self.bundles.history()
         last_good = self._node().machine.trials.last_good(before=statement.version)
-        self.is_installing = True
-        try:
-            await self.bundles.on_disk(install, self._config(), history, statement, data, now_s)
-            await self.bundles.on_disk(history.prune, last_good)
-            if not await self._reload(release):
-                raise InvalidConfiguration("nefia.yaml was not reloaded; run nefia config check")
-        finally:
-            self.is_installing = False
+        await self.bundles.on_disk(install, self._config(), history, statement, data, now_s)
+        await self.bundles.on_disk(history.prune, last_good)
+        if not await self._reload(release):
+            raise InvalidConfiguration("nefia.yaml was not reloaded; run nefia config check")
 
     # Requests.
 
@@ -256,6 +262,8 @@ class Receiver:
                 return await self._locate(peer, statement)
             case Fetch(number, digest, offset):
                 return await self.bundles.send(peer, Version(number, digest), offset)
+            case FetchBody(name, offset):
+                return await self.bundles.send_body(peer, name, offset)
             case Await(number):
                 return await self._await(number)
             case Confirm(number):

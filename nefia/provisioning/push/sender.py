@@ -69,6 +69,8 @@ from nefia.state.records import MAX_TRIED_SERVICES, Fallback, Statement
 
 STEP_SECONDS = AWAIT_SECONDS + 5.0
 """How long a member may take for one request, and the cluster to elect a leader for the commit."""
+BODY_SECONDS = 150.0
+"""How much longer it may take with a large bundle. That moves 128 MiB at 10 Mbit/s."""
 LEADER_SECONDS = 5.0
 """How long a push waits for the end of an election before it begins."""
 RETRY_SECONDS = 0.5
@@ -116,9 +118,9 @@ class Sender:
             drafted = await self._draft(statement, source)
             self._bundles.offered[statement.body] = drafted.data
             try:
-                answers = await self._ask_all(Check(statement), drafted.has_file_sets)
-                unequal = await self._unequal_files(statement)
-                located = _with_files(await self._ask_all(Locate(statement)))
+                answers = await self._ask_all(Check(statement), _patience(drafted, validates=True))
+                unequal = await self._unequal_files(statement, _patience(drafted))
+                located = _with_files(await self._ask_all(Locate(statement), _patience(drafted)))
             finally:
                 del self._bundles.offered[statement.body]
         refusals = {
@@ -156,10 +158,10 @@ class Sender:
             changes[self._node().node_id] = drafted.changes or []
         return PushChecked(version, changes, absent, is_needless, unequal)
 
-    async def _unequal_files(self, statement: Statement) -> list[str]:
+    async def _unequal_files(self, statement: Statement, seconds: float) -> list[str]:
         """Return the files that the services run, that differ, and that the push does not copy."""
         servers = []
-        for answer in _with_files(await self._ask_all(Compare(statement))).values():
+        for answer in _with_files(await self._ask_all(Compare(statement), seconds)).values():
             parts = [line.partition(" ") for line in answer.lines]
             servers.append({path: digest for digest, _, path in parts})
         return uncopied.differing(servers)
@@ -223,7 +225,7 @@ class Sender:
             trial.check()
             try:
                 await self._set_pending(trial)
-                pushed = await self._store_and_commit(trial)
+                pushed = await self._store_and_commit(trial, _patience(drafted))
             except OutcomeUnknown:
                 raise
             except NefiaError:
@@ -233,7 +235,7 @@ class Sender:
                 await self._set_pending(None)
             finally:
                 self._interrupted.set()  # `run` finishes whatever is still pending.
-        answers = await self._ask_all(Await(version.number), drafted.has_file_sets)
+        answers = await self._ask_all(Await(version.number), _patience(drafted, validates=True))
         await self._receiver.collector.keep_edited_away(base.number, earlier)
         behind = {n: each.message for n, each in answers.items() if isinstance(each, NefiaError)}
         return replace(pushed, installed=[*_with_files(answers)], behind=behind)
@@ -311,11 +313,11 @@ class Sender:
         with suppress(NefiaError):  # It expires by itself.
             await self._bundles.on_disk(self._bundles.store.set_pending, None)
 
-    async def _store_and_commit(self, trial: BeginTrial) -> Pushed:
+    async def _store_and_commit(self, trial: BeginTrial, seconds: float = STEP_SECONDS) -> Pushed:
         """Return the result of the push, as far as it is known before the installations."""
-        stored = await self._store(trial.statement, self._node().configuration.ids)
+        stored = await self._store(trial.statement, self._node().configuration.ids, seconds)
         if trial.fallback:  # A witness could submit the signature if this push failed.
-            await self._store(trial.fallback.after(trial.version), stored)
+            await self._store(trial.fallback.after(trial.version), stored, seconds)
         _log.info("push_stored", version=trial.version, members=[*stored])
         # A server may have loaded something else than the version in force, or have a new image.
         changed = {*trial.services, *(name for each in stored.values() for name in each.lines)}
@@ -324,10 +326,12 @@ class Sender:
         await self._commit(trial if is_tried else PutStatement.of(trial.statement))
         return Pushed(trial.version, [], {}, services=[*trial.services], is_tried=is_tried)
 
-    async def _store(self, statement: Statement, members: Container[str]) -> dict[str, Answer]:
+    async def _store(
+        self, statement: Statement, members: Container[str], seconds: float
+    ) -> dict[str, Answer]:
         """Have enough servers store a bundle, and return their answers. Raises NefiaError."""
         others = {name for name in self._node().configuration.ids if name not in members}
-        answers = await self._ask_all(Store(statement), but=others)
+        answers = await self._ask_all(Store(statement), seconds, but=others)
         if conflict := next((it for it in answers.values() if isinstance(it, Conflict)), None):
             raise conflict
         self._require_majority(answers)
@@ -379,10 +383,9 @@ class Sender:
             )
 
     async def _ask_all(
-        self, request: Request, validates: bool = False, *, but: Container[str] = ()
+        self, request: Request, seconds: float = STEP_SECONDS, *, but: Container[str] = ()
     ) -> Answers:
         """Send `request` to all members at once, including this node."""
-        seconds = STEP_SECONDS + (VALIDATION_SECONDS if validates else 0)
         node = self._node()
         own_id = node.node_id
         answers: dict[str, Answer | NefiaError] = {}
@@ -426,6 +429,16 @@ class Sender:
         if isinstance(answer, NefiaError):
             raise answer
         return answer
+
+
+def _patience(drafted: Draft, *, validates: bool = False) -> float:
+    """Return how many seconds a member may take for one request about this bundle."""
+    seconds = STEP_SECONDS
+    if validates and drafted.has_file_sets:
+        seconds += VALIDATION_SECONDS
+    if drafted.is_large:
+        seconds += BODY_SECONDS
+    return seconds
 
 
 def needed_holders(servers: int, voters: int) -> int:

@@ -5,7 +5,7 @@ files are below `files/`, at their absolute paths. Format 2 adds the services' `
 content is below `services/` and whose owners, modes, directories and links are in `services.json`.
 
 A backup is held in memory, so that no secret is written unencrypted. Its snapshot can be large, so
-no step makes a copy of that.
+no step makes a copy of that. Large `files:` are read from their places in pieces.
 """
 
 import os
@@ -16,10 +16,10 @@ from pathlib import Path
 
 import msgspec
 from attrs import evolve, field, frozen
-from msgspec.structs import replace
 
 from nefia.base.errors import DataDamaged, NewerFormat
-from nefia.config.files.sets import FileSet
+from nefia.config.files.contents import Content, pieces_of
+from nefia.config.files.sets import FileSet, contents_of
 from nefia.migrations.carried_over import Record
 
 FORMAT = 2
@@ -90,28 +90,27 @@ def _parts(backup: Backup, now_s: int) -> Iterator[bytes]:
         SNAPSHOT: ArchivedFile(backup.snapshot, 0o600),
     } | {f"{FILES}{path}": file for path, file in backup.files.items()}
     if backup.file_sets:
-        emptied = [_with_contents(each, lambda _: b"") for each in backup.file_sets]
+        emptied = [each.with_contents(lambda *_: b"") for each in backup.file_sets]
         members[FILE_SETS] = ArchivedFile(msgspec.json.encode(emptied), 0o600)
-        members |= {
-            f"{SERVICES}{path}": ArchivedFile(entry.content, 0o600)
-            for each in backup.file_sets
-            for path, entry in each.entries.items()
-            if entry.kind == "file"
-        }
     for name, file in members.items():
-        header = tarfile.TarInfo(name)
-        header.size, header.mode, header.mtime = len(file.content), file.mode, now_s
-        header.uname, header.gname = file.user, file.group
-        yield from (header.tobuf(), file.content, bytes(-header.size % tarfile.BLOCKSIZE))
+        yield from _member(name, file.content, now_s, file.mode, file.user, file.group)
+    for path, content in contents_of(backup.file_sets).items():
+        yield from _member(f"{SERVICES}{path}", content, now_s)
     yield bytes(2 * tarfile.BLOCKSIZE)
 
 
-def _with_contents(files: FileSet, content_of: Callable[[str], bytes]) -> FileSet:
-    entries = {
-        path: replace(entry, content=content_of(path)) if entry.kind == "file" else entry
-        for path, entry in files.entries.items()
-    }
-    return replace(files, entries=entries)
+def _member(
+    name: str, content: Content, now_s: int, mode: int = 0o600, user: str = "", group: str = ""
+) -> Iterator[bytes]:
+    header = tarfile.TarInfo(name)
+    header.size = len(content)
+    header.mode = mode
+    header.mtime = now_s
+    header.uname = user
+    header.gname = group
+    yield header.tobuf()
+    yield from pieces_of(content)
+    yield bytes(-header.size % tarfile.BLOCKSIZE)
 
 
 def unpack(packed: BytesIO, where: str) -> Backup:
@@ -128,7 +127,7 @@ def unpack(packed: BytesIO, where: str) -> Backup:
         snapshot = members.pop(SNAPSHOT).content
         listed = members.pop(FILE_SETS).content if version > 1 else b"[]"
         file_sets = tuple(
-            _with_contents(each, lambda path: members[f"{SERVICES}{path}"].content)
+            each.with_contents(lambda path, _: members[f"{SERVICES}{path}"].content)
             for each in msgspec.json.decode(listed, type=list[FileSet])
         )
         files = {

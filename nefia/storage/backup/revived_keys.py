@@ -91,11 +91,11 @@ def _secrets_in_file_sets(backup: Backup) -> dict[Path, bytes]:
     env_files = {each.followed(path) for each in backup.file_sets for path in _env_files(backup)}
     public = [each.public_entries() for each in backup.file_sets]
     return {
-        Path(path): entry.content
+        Path(path): bytes(entry.content)
         for each, readable in zip(backup.file_sets, public, strict=True)
         for path, entry in each.entries.items()
         if entry.kind == "file"
-        if path in env_files or path not in readable or _KEY.search(entry.content)
+        if path in env_files or path not in readable or _KEY.search(bytes(entry.content))
     }
 
 

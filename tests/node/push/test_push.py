@@ -101,9 +101,9 @@ async def test_the_leader_is_killed_at_each_step(three, monkeypatch, pusher, eve
 
     store_and_commit, killed = sender.Sender._store_and_commit, []
 
-    async def noted(self, statement):
+    async def noted(self, *arguments):
         Log().info("pending")
-        return await store_and_commit(self, statement)
+        return await store_and_commit(self, *arguments)
 
     monkeypatch.setattr(sender.Sender, "_store_and_commit", noted)
     for module in (sender, receiver):

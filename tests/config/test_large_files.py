@@ -1,0 +1,192 @@
+"""`files:` beyond the limits of 0.10.0, whose contents are in a body and not in memory."""
+
+import os
+import shutil
+import time
+import tracemalloc
+from io import BytesIO
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+from msgspec import UNSET
+
+from nefia.base.errors import Conflict, InvalidConfiguration, Permission, TooLarge
+from nefia.config.files import body, reading, stamps, writing
+from nefia.config.files.contents import PIECE_BYTES, OnDisk
+from nefia.config.files.data import DataRules, data_in
+from nefia.config.files.sets import MAX_BYTES, contents_of
+from nefia.config.push import bodies, history
+from nefia.config.push.bodies import Bodies
+from nefia.config.push.bundle import Bundle, digest_of, pack, repack
+from nefia.config.push.changes import describe
+from nefia.config.push.history import History
+from nefia.config.push.plan import PushPlan
+from nefia.config.push.store import Kept
+from nefia.storage.backup import archive
+from tests.config.pushed_files import Pair, configure
+from tests.config.pushed_files import small_limits as small_limits
+
+pytestmark = pytest.mark.usefixtures("small_limits")
+
+
+@pytest.fixture
+def pair(tmp_path):
+    made = Pair(tmp_path)
+    made.sender = configure(made.source.parent, files=[made.source])
+    (made.source / "lib.js").write_text("a library\n" * 20)
+    return made
+
+
+def sent(pair):
+    """Pack the source's files, and return the plan of the target, which has got the body."""
+    data = pack(pair.sender, b"salt", keeps_body=True)
+    shutil.copytree(pair.source.parent / ".push", pair.target.parent / ".push", dirs_exist_ok=True)
+    return PushPlan.of(pair.config, Bundle.decode(data))
+
+
+def files_in(directory):
+    found = (path for path in directory.rglob("*") if path.is_file())
+    return {str(path.relative_to(directory)): path.read_bytes() for path in found}
+
+
+def test_only_files_beyond_the_old_limits_get_the_new_format(pair, monkeypatch):
+    assert pack(pair.sender, b"")[0] == 3
+    (pair.source / "lib.js").unlink()
+    assert pack(pair.sender, b"")[0] == 2
+    monkeypatch.setattr(body, "SMALL_ENTRIES", 1)
+    assert pack(pair.sender, b"")[0] == 3
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_any_tree_arrives_whole(pair, monkeypatch, seed):
+    random = Random(seed)
+    monkeypatch.setattr(writing, "MAX_SYNCED_SINGLY", random.choice([0, 100]))
+    for _ in range(2):
+        for name in random.sample(["a", "b", "c/d", "c/e", "f/g/h", "f/i"], 4):
+            (pair.source / name).parent.mkdir(parents=True, exist_ok=True)
+            size = random.choice([0, 0, 7, 7, 200, PIECE_BYTES, PIECE_BYTES + 1])
+            (pair.source / name).write_bytes(Random(random.randrange(2)).randbytes(size))
+        plan = sent(pair)
+        writing.install(pair.config, plan.file_sets)
+        assert files_in(pair.target) == files_in(pair.source)
+        assert describe(PushPlan.present(pair.config, plan), plan) == []
+
+
+def test_many_entries_are_synced_before_and_after_their_renaming(pair, monkeypatch):
+    seen = []
+    monkeypatch.setattr(writing, "MAX_SYNCED_SINGLY", 1)
+    monkeypatch.setattr(writing, "syncfs", lambda _: seen.append((pair.target / "lib.js").exists()))
+    writing.install(pair.config, sent(pair).file_sets)
+    assert seen == [False, True]
+
+
+def test_no_step_holds_the_contents(pair):
+    (pair.source / "model").write_bytes(os.urandom(24 * PIECE_BYTES))
+    tracemalloc.start()
+    try:
+        plan = sent(pair)
+        writing.install(pair.config, plan.file_sets)
+        describe(PushPlan.present(pair.config, plan), plan)
+        read = archive.pack(backup_of(pair), 0)
+        while read(65536):
+            pass
+        assert tracemalloc.get_traced_memory()[1] < 20 * PIECE_BYTES
+    finally:
+        tracemalloc.stop()
+
+
+def backup_of(pair):
+    manifest = archive.Manifest(
+        config="/a.yaml", data_dir="", node_id="n", bind_addr="", advertise_addr="", tls_files=None
+    )
+    files = {"/a.yaml": archive.ArchivedFile(b"", 0o600)}
+    return archive.Backup(manifest, b"state", files, reading.collect(pair.sender))
+
+
+def test_a_backup_has_the_contents(pair):
+    packed = archive.pack(backup_of(pair), 0)(archive.MAX_BYTES)
+    restored = contents_of(archive.unpack(BytesIO(packed), "it").file_sets)
+    assert restored[f"{pair.source}/lib.js"] == b"a library\n" * 20
+
+
+def test_a_changed_body_installs_nothing(pair):
+    plan = sent(pair)
+    before = pair.listing()
+    [stored] = (pair.target.parent / ".push").glob("*.body")
+    stored.write_bytes(stored.read_bytes().replace(b"library", b"exploit"))
+    with pytest.raises(Conflict, match=stored.name):
+        writing.install(pair.config, plan.file_sets)
+    assert pair.listing() == before
+
+
+def test_the_preview_shows_a_change_and_hides_a_key(pair):
+    pair.source.parent.parent.chmod(0o755)
+    (pair.source / "key").write_text("PRIVATE KEY" + "1" * 200)
+    old = sent(pair)
+    (pair.source / "lib.js").write_text("a library\n" * 20 + "a fix\n")
+    (pair.source / "key").write_text("PRIVATE KEY" + "2" * 200)
+    assert "  + a fix" in describe(old, sent(pair), reveal=True)
+    assert "222" not in "".join(describe(old, sent(pair)))
+
+
+def test_a_database_and_a_nodes_key_are_found_on_the_disk_too(pair):
+    (pair.source / "state").write_bytes(b"SQLite format 3\0" + bytes(200))
+    sets = [each.moved(pair.source.parent, pair.target.parent) for each in pair.sets()]
+    assert [each.path for each in data_in(sets, DataRules.of([]))] == [f"{pair.target}/state"]
+
+    key = b"-----BEGIN PRIVATE KEY-----\nsecret"
+    (pair.source.parent / "operator-key.pem").write_bytes(key)
+    (pair.source / "state").write_bytes(bytes(PIECE_BYTES - 15) + key)
+    with pytest.raises(InvalidConfiguration, match="state holds the key"):
+        pair.sets()
+
+
+def test_only_a_changed_file_is_read_again(pair, monkeypatch):
+    monkeypatch.setattr(stamps, "SETTLED_SECONDS", 0)
+    name = f"{pair.source}/lib.js"
+    first = contents_of(reading.collect(pair.sender))[name]
+    assert contents_of(reading.collect(pair.sender))[name] is first
+    time.sleep(0.02)  # The kernel's clock ticks at least every 10 ms.
+    (pair.source / "lib.js").write_text("b library\n" * 20)
+    assert contents_of(reading.collect(pair.sender))[name] == b"b library\n" * 20
+
+
+def test_a_description_is_equal_to_its_bytes_wherever_they_are():
+    assert OnDisk.of([b"ab", b"c"], "/one") == OnDisk.of([b"abc"], "/two") == b"abc"
+    assert OnDisk.of([b"abc"]) != b"abd"
+
+
+def test_a_larger_application_is_sent_to_compose(pair):
+    with (pair.source / "model").open("wb") as file:
+        file.truncate(MAX_BYTES)
+    with pytest.raises(TooLarge) as refusal:
+        pair.sets()
+    assert "kind: compose" in refusal.value.hint
+
+
+def test_a_body_does_not_fill_the_disk(pair, monkeypatch):
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=bodies.MIN_FREE_BYTES))
+    with pytest.raises(Permission, match=r"\.push has"):
+        pack(pair.sender, b"", keeps_body=True)
+
+
+def test_the_kept_bodies_are_bounded(pair, monkeypatch):
+    monkeypatch.setattr(history, "KEPT_BYTES", 3500)
+    kept = History(pair.sender.path, "cluster")
+    for number in range(1, 7):
+        (pair.source / "lib.js").write_text(str(number) * 1000)
+        data = pack(pair.sender, b"", keeps_body=True)
+        kept.add(Kept("cluster", number, digest_of(data), 0), data)
+        kept.store.install(kept.find(str(number)).version, {})
+        kept.prune(last_good=1)
+    assert [*kept.by_name()] == ["1", "5", "6"]
+    assert len([*(pair.source.parent / ".push").glob("*.body")]) == 3
+
+    rollback = Bundle.decode(repack(kept.bundle(kept.find("1")), b"other salt", UNSET))
+    assert Bodies(pair.sender.path).has(rollback.body())
+
+    for number in range(5):  # Dry runs.
+        (pair.source / "lib.js").write_text(f"draft {number}" * 100)
+        pack(pair.sender, b"", keeps_body=True)
+    assert len([*(pair.source.parent / ".push").glob("*.body")]) == 5
