@@ -118,7 +118,11 @@ def test_a_rollback_to_a_version_with_data_is_refused(workdir, owned):
         for each in (leader, standby):
             at_leisure(lambda it=each: level_of(it) >= SAFE_DEFAULTS_LEVEL, "all are upgraded")
 
-        assert "is an SQLite database" in standby.refused("config", "rollback", "--yes", "--force")
+        said = standby.refused("config", "rollback", "--yes", "--force")
+        if owned:  # The directory stands for all that is below it.
+            assert f"{leader.seen}/shop can be written by the user nobody" in said
+        else:
+            assert f"{leader.seen}/shop/db.sqlite3 is an SQLite database" in said
         assert "version: changed" in standby.ok("config", "diff", "1", "2")
         assert orders(leader) == 5
         assert leader.tree("shop/media") == {"a.jpg": "a", "b.jpg": "b"}

@@ -16,7 +16,7 @@ PROGRAM = "import time, rows\ntime.sleep(1000)\n"
 
 
 @pytest.fixture
-def workdir():
+def in_opt():
     """Nothing below /tmp is compared, since a service may write there."""
     with tempfile.TemporaryDirectory(prefix="nefia-", dir="/opt") as name:
         yield Path(name)
@@ -34,8 +34,8 @@ def drift_seen_by(leader):
     return [each["config_drift"] for each in leader.call("members")["members"]]
 
 
-def test_a_push_is_refused_for_a_program_that_differs_and_is_not_copied(workdir):
-    with machines(workdir, 2) as (_, (first, second)):
+def test_a_push_is_refused_for_a_program_that_differs_and_is_not_copied(in_opt):
+    with machines(in_opt, 2) as (_, (first, second)):
         first.found([importer(first)])
         second.join(first)
         unlisted = importer(first, name="other", run=["/bin/sh", f"{first.seen}/src/rows.py"])
@@ -73,8 +73,8 @@ def test_a_push_is_refused_for_a_program_that_differs_and_is_not_copied(workdir)
         assert "the second version" in second.tree("src")["importer.py"]
 
 
-def test_no_planned_move_runs_the_old_script(workdir):
-    with machines(workdir, 3) as (cluster, (first, second, third)):
+def test_no_planned_move_runs_the_old_script(in_opt):
+    with machines(in_opt, 3) as (cluster, (first, second, third)):
         first.found([importer(first)])
         for each in (second, third):
             importer(each)
@@ -101,6 +101,7 @@ def test_no_planned_move_runs_the_old_script(workdir):
 
 @pytest.mark.parametrize("release", [None, "c0ae07d"])
 def test_bytecode_is_no_drift_and_an_edited_module_is_copied(workdir, release):
+    """The program is below /tmp, where a confined command can write its bytecode."""
     with machines(workdir, 2) as (cluster, (first, second)):
         first.release = release
         first.found([importer(first, files=[f"{first.seen}/src"])])
