@@ -1,4 +1,4 @@
-"""The programs and configuration files in the last release's documents work today, unchanged."""
+"""The programs in the last release's documents work unchanged, and its files once upgraded."""
 
 import json
 import os
@@ -18,6 +18,7 @@ from tests.lab.daemon import PATIENT, Daemon
 from tests.manual.pages import blocks, program
 from tests.manual.workers import running
 from tests.processes import free_ports
+from tests.releases.upgrade_steps import upgraded
 from tests.waiting import until
 
 pytestmark = pytest.mark.realtime
@@ -113,7 +114,7 @@ def test_the_configuration_files_lack_only_the_files_and_groups_that_they_name(r
         values["cluster"] = node | values.get("cluster", {})
         if [each["kind"] for each in values.get("services", ())] == ["portal"]:  # An excerpt.
             values["services"].insert(0, {"name": "wg0", "kind": "wireguard", "config": "wg0.conf"})
-        (workdir / "nefia.yaml").write_text(json.dumps(values))
+        (workdir / "nefia.yaml").write_text(json.dumps(upgraded(values)))
         try:
             load(workdir / "nefia.yaml", state_dir=str(workdir), environ={}, is_root=True)
         except InvalidConfiguration as error:

@@ -15,12 +15,12 @@ from tests.manual.machines import CLUSTER, parse
 from tests.manual.pages import blocks, commands, inline_commands, misuse
 from tests.releases import RELEASES
 from tests.releases.installed import export
+from tests.releases.upgrade_steps import upgraded
 
 pytestmark = pytest.mark.release
 
 OTHER_FILES = ("# compose", "# hub.yml", "default:")
 """How the blocks of YAML begin that are Compose files, a playbook or an access policy."""
-DATA_KEYS = ("data", "shared_data", "accept_local_data")
 NOT_SET_UP = re.compile(
     "No such file or directory|is not a file|is not a group|needs a daemon that runs as root"
     "|run nefia tunnel init first"
@@ -40,14 +40,6 @@ def test_each_command_and_option_exists(pages):
     ours = [each for each in typed if "nefia" in each and not each.startswith(SYSTEM_COMMANDS)]
     assert ours
     assert {each: misuse(each) for each in ours if misuse(each)} == {}
-
-
-def upgraded(values):
-    """Take the upgrade's step for a unit or a project that does not say where its data is."""
-    for service in values.get("services", []):
-        if service["kind"] in ("systemd", "compose") and service.keys().isdisjoint(DATA_KEYS):
-            service["accept_local_data"] = []
-    return values
 
 
 def mistakes_in(values, directory):
