@@ -1,6 +1,5 @@
 """An application with its dependencies is joined, pushed, rolled back and backed up."""
 
-import json
 import shutil
 import subprocess
 from random import Random
@@ -27,6 +26,11 @@ def is_equal(one, other):
     return subprocess.run(["diff", "-rq", one, other], check=False).returncode == 0
 
 
+def drift_seen_by(leader):
+    return [each["config_drift"] for each in leader.call("members")["members"]]
+
+
+@pytest.mark.timeout(900)
 def test_an_application_is_deployed_with_its_dependencies(workdir):
     workdir.chmod(0o755)  # The leader goes back only over files that everybody may read.
     with machines(workdir, 3) as (_, (leader, standby, bare)):
@@ -49,7 +53,7 @@ def test_an_application_is_deployed_with_its_dependencies(workdir):
         build(dist, 2)
         for each in (leader, standby):
             at_leisure(lambda it=each: is_equal(dist, it.disk / "shop"), "version 2 is back")
-        at_leisure(lambda: 'config_drift"' not in json.dumps(leader.call("status")), "no drift")
+        at_leisure(lambda: drift_seen_by(leader) == [None, None], "the servers are equal")
 
         (workdir / "passphrase").write_text("correct horse battery staple")
         backup = [str(workdir / "backup"), "--passphrase-file", str(workdir / "passphrase")]
