@@ -12,6 +12,8 @@ from tests.waiting import at_leisure
 
 pytestmark = [pytest.mark.end_to_end, as_root, with_namespaces]
 
+PUSH_SECONDS = 300
+
 
 def build(directory, version):
     """It has more entries and more bytes than 0.10.0 takes."""
@@ -45,11 +47,13 @@ def test_an_application_is_deployed_with_its_dependencies(workdir):
         assert not (standby.disk / "nefia/.join-files").exists()
 
         build(dist, 2)
-        standby.ok("config", "push", "--yes", "--file", f"{shop}={dist}")
+        push = ("config", "push", "--yes", "--file", f"{shop}={dist}")
+        pushed = standby.cli(*push, timeout=PUSH_SECONDS)
+        assert pushed.returncode == 0, pushed.stderr
         assert "serving 2" in standby.ok("service", "logs", "web")
 
         (dist / "server").write_text("exit 1\n")
-        assert standby.cli("config", "push", "--yes", "--file", f"{shop}={dist}").returncode == 9
+        assert standby.cli(*push, timeout=PUSH_SECONDS).returncode == 9
         build(dist, 2)
         for each in (leader, standby):
             at_leisure(lambda it=each: is_equal(dist, it.disk / "shop"), "version 2 is back")
