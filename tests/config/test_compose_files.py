@@ -6,7 +6,7 @@ from attrs import evolve
 from nefia.config.compose import named_files
 from nefia.config.files import reading, writing
 from nefia.config.push.bundle import Bundle, pack
-from nefia.config.push.changes import describe
+from nefia.config.push.changes import describe, hidden_differences
 from nefia.config.push.plan import PushPlan
 from nefia.config.schema.compose import ComposeConfig
 from nefia.config.validation.compose import compared_files
@@ -140,6 +140,36 @@ def test_a_push_copies_them_in_secret_and_deletes_an_optional_one(open_directory
     install(old_version)
     assert (shop / "web.env").read_text() == "PASSWORD=old"
     assert (shop / "local.env").exists()
+
+
+SHOP = """
+x-app: &app {image: "shop:1", environment: {KEY: one}}
+services:
+  web: {<<: *app, command: serve --token two}
+  cache: {image: "redis:7", environment: {image: three}}
+"""
+
+
+@as_root
+@pytest.mark.parametrize("file", ["compose.yaml", "compose.override.yaml"])
+@pytest.mark.parametrize(
+    ("old", "new", "may_be_secret"),
+    [
+        ("redis:7", "redis:8", False),
+        ("shop:1", "shop:2", False),
+        ("one", "four", True),
+        ("two", "four", True),
+        ("three", "four", True),
+        ("services:", "services: [", True),
+    ],
+)
+def test_a_new_image_is_no_new_secret(open_directory, file, old, new, may_be_secret):
+    config = node(open_directory, **{file: SHOP})
+    path = open_directory / "shop" / file
+    good = PushPlan.of(config, Bundle.decode(pack(config, b"")))
+    path.write_text(SHOP.replace(old, new))
+    pushed = PushPlan.of(config, Bundle.decode(pack(config, b"")))
+    assert hidden_differences(good, pushed) == ([str(path)] if may_be_secret else [])
 
 
 @as_root

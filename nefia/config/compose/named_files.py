@@ -83,12 +83,12 @@ class _Scope:
         inner = evolve(self, chain=(*self.chain, file))
         for document in _documents(file, stamp(file)):
             for include in _listed(document.get("include")):
-                yield from inner._of_include(_mapping(include) or {"path": include})
-            for part in _mapping(document.get("services")).values():
-                yield from self._of_part(_mapping(part))
+                yield from inner._of_include(mapping_of(include) or {"path": include})
+            for part in mapping_of(document.get("services")).values():
+                yield from self._of_part(mapping_of(part))
             for key in ("secrets", "configs"):
-                for content in _mapping(document.get(key)).values():
-                    yield from map(_File, self._paths(_mapping(content).get("file")))
+                for content in mapping_of(document.get(key)).values():
+                    yield from map(_File, self._paths(mapping_of(content).get("file")))
 
     def _of_include(self, include: dict[str, Any]) -> Iterator[_File]:
         files = self._paths(include.get("path"))
@@ -107,14 +107,14 @@ class _Scope:
 
     def _of_part(self, part: dict[str, Any]) -> Iterator[_File]:
         for entry in _listed(part.get("env_file")):
-            env_file = _mapping(entry) or {"path": entry}
+            env_file = mapping_of(entry) or {"path": entry}
             is_optional = str(env_file.get("required")).lower() == "false"
             yield from (_File(path, is_optional) for path in self._paths(env_file.get("path")))
         yield from map(_File, self._paths(part.get("label_file")))
         for option in _listed(part.get("security_opt")):
             if profile := _SECCOMP.fullmatch(str(option)):
                 yield from map(_File, self._paths(profile[1]))
-        extends = _mapping(part.get("extends"))
+        extends = mapping_of(part.get("extends"))
         for file in self._paths(extends.get("file")):
             yield _File(file, defines_parts=True)
             inner = evolve(self, directory=os.path.dirname(file))
@@ -126,9 +126,9 @@ class _Scope:
             return
         inner = evolve(self, chain=(*self.chain, (file, name)))
         for document in _documents(file, stamp(file)):
-            part = _mapping(_mapping(document.get("services")).get(self._text(str(name))))
+            part = mapping_of(mapping_of(document.get("services")).get(self._text(str(name))))
             yield from inner._of_part(part)
-            extends = _mapping(part.get("extends")) or {"service": part.get("extends")}
+            extends = mapping_of(part.get("extends")) or {"service": part.get("extends")}
             if extends.get("service") and not extends.get("file"):
                 yield from inner._of_base(file, extends["service"])
 
@@ -166,17 +166,17 @@ def _documents(path: str, _stamp: object) -> list[dict[str, Any]]:
         if os.path.isfile(path):
             with open(path, "rb") as file:
                 documents = YAML(typ="base", pure=True).load_all(file.read(MAX_FILE_BYTES))
-            return [*map(_mapping, documents)]
+            return [*map(mapping_of, documents)]
     return []
 
 
-def _mapping(value: object) -> dict[str, Any]:
+def mapping_of(value: object) -> dict[str, Any]:
     """Return a mapping with the keys that it merges by `<<`. Any other value counts as empty."""
     if not isinstance(value, dict):
         return {}
     merged: dict[str, Any] = {}
     for base in reversed(_listed(value.get("<<"))):
-        merged |= _mapping(base)
+        merged |= mapping_of(base)
     return merged | {key: each for key, each in value.items() if key != "<<"}
 
 

@@ -31,8 +31,10 @@ from nefia.config.parsing.services_block import same
 from nefia.config.parsing.spelling import Spelled
 from nefia.config.push.plan import PushPlan
 from nefia.config.push.provider_changes import provider_warnings
+from nefia.config.schema.compose import override_files, sections_of_projects
 from nefia.config.service_files import File
 from nefia.config.tunnel.references import sections_of_tunnels
+lazy from nefia.config.compose.tags import differs_only_in_images
 
 MAX_LINES = 200
 MAX_LINE_CHARACTERS = 300
@@ -101,7 +103,7 @@ def describe(before: PushPlan, after: PushPlan, *, reveal: bool = False) -> list
 
 
 def hidden_differences(old: PushPlan, new: PushPlan) -> list[str]:
-    """Name what differs between two plans and may hold a secret, whatever its content.
+    """Name what differs between two plans and may hold a secret.
 
     The settings of a service that only `new` has do not count, since `old` has none in their place.
     """
@@ -115,12 +117,27 @@ def hidden_differences(old: PushPlan, new: PushPlan) -> list[str]:
     secret_paths = _secret_files(old, new)
     before = _all_sides(old, secret_paths)
     after = _all_sides(new, secret_paths)
+    compose_files = _compose_files(old)
     for path in before | after:
         sides = [each[path] for each in (before, after) if path in each]
-        is_equal = len(sides) > 1 and sides[0].content == sides[1].content
-        if not is_equal and any(it.is_secret and it.kind != "directory" for it in sides):
-            found.append(path)
+        if not any(it.is_secret and it.kind != "directory" for it in sides):
+            continue
+        contents = [it.content for it in sides]
+        if len(contents) > 1 and _have_same_secrets(*contents, is_compose=path in compose_files):
+            continue
+        found.append(path)
     return list(dict.fromkeys(found))
+
+
+def _have_same_secrets(old: Content, new: Content, *, is_compose: bool) -> bool:
+    return old == new or (is_compose and differs_only_in_images(bytes(old), bytes(new)))
+
+
+def _compose_files(plan: PushPlan) -> set[str]:
+    """Return each project's file and its possible overrides, or the targets of such symlinks."""
+    files = [each["file"] for each in sections_of_projects(plan.services())]
+    paths = [path for file in files for path in (file, *override_files(file))]
+    return {each.followed(path) for each in plan.file_sets for path in paths}
 
 
 def _all_sides(plan: PushPlan, secret_paths: Container[str]) -> dict[str, _Side]:

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from tests.lab.procedures import PUSH, status_of
+from tests.lab.procedures import PUSH, edit, status_of
 from tests.trials.compose.machines import make_image
 from tests.trials.compose.steps import all_could_lead, deployed, only_project, settled
 from tests.trials.programs.steps import MOVE_SECONDS, set_services
@@ -163,6 +163,20 @@ def test_a_container_that_is_unhealthy_from_its_start_is_named(site):
     finally:
         set_services(site.machines[0], "services: []\n")
         site.machines[0].type(PUSH)
+
+
+def test_a_bad_tag_in_the_compose_file_undoes_itself(site):
+    first = site.machines[0]
+    make_image(site.machines, "blog:1", {"serve": SLEEP})
+    make_image(site.machines, "blog:2", {"serve": "sleep 2; exit 3"})
+    text = "services: {web: {image: 'blog:1', command: serve, restart: always}}"
+    with deployed(site, "blog", text) as leader:
+        edit(first, "blog:1", "blog:2", "srv/blog/compose.yaml")
+        assert "error: reverted: " in first.type(PUSH, fails=True)
+        assert settled(site, "blog") is leader
+        assert leader.run("docker", "ps", "--format={{.Image}}").stdout == "blog:1\n"
+        for machine in site.machines:
+            assert (machine.root / "srv/blog/compose.yaml").read_text() == text
 
 
 def test_limits_that_compose_cannot_read_back_are_in_force(site):
