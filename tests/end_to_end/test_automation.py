@@ -27,6 +27,7 @@ pytestmark = [
 
 SERVICES = """services:
   - {name: reactor, kind: reactor, listen: "0.0.0.0:9500", token_file: reactor-token}
+  - {name: report, kind: command, run: [/bin/true], schedule: "@yearly", accept_local_data: []}
 """
 TESTED_ELSEWHERE = {"bench", "drill", "dev", "watch", "daemon", "guard", "mcp serve", "write-files"}
 """These take long, do not end, or are only for systemd."""
@@ -151,6 +152,7 @@ def operate(run) -> None:
         *("why", "cluster conditions", "cluster backups"),
         *("cluster drain node-2", "cluster resume node-2", "cluster transfer-leader --to node-1"),
         *(f"service {verb} reactor" for verb in ("reload", "stop", "start", "restart")),
+        *("service run report", "service run report --wait"),
         *("service list", "cluster snapshot", "snapshot save s", "snapshot inspect s"),
         "snapshot restore s --dry-run",
     ):
@@ -191,7 +193,7 @@ def give_access(run, machine: ManualMachine) -> None:
     acme = "--acme --acme-directory https://127.0.0.1:1/directory"
     run(f"portal init https://vpn.example.com {acme} --user nobody")
     run("config push --yes")
-    for command in ("invite guest", "invitations", "uninvite guest"):
+    for command in ("invite guest --owner Gail", "invitations", "uninvite guest"):
         run(f"tunnel {command}")
     for command in ("login desk", "sign-ins", "sign-out desk", "passkeys", "rechecks", "renew"):
         run(f"portal {command}")
