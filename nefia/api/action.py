@@ -70,6 +70,8 @@ class Request[R](Params):
     """It changes nothing, so a lost answer has no unknown outcome."""
     is_slow: ClassVar[bool] = False
     """It waits for a node to catch up, or for services to start or stop."""
+    leader_waits_seconds: ClassVar[float] = 0.0
+    """The leader may wait this long before it answers, so a slow action's timeouts are longer."""
     members_may_ask: ClassVar[bool] = True
     """A member performs it for another member."""
     only_from_portal: ClassVar[bool] = False

@@ -9,7 +9,7 @@ from nefia.api.certificates import Invited
 from nefia.api.history import HistoryEvent
 from nefia.api.losses import Accept
 from nefia.api.members import Changed, Members, PeerAdded, PeerRemoved, SnapshotTaken, Transferred
-from nefia.api.services import ServiceStatus
+from nefia.api.services import SETTLE_SECONDS, ServiceStatus
 from nefia.api.status import Status
 from nefia.api.values import DEFAULT_PAGE_RECORDS, MAX_EVENTS, Name, Reason
 from nefia.base.errors import InvalidArgument
@@ -267,6 +267,7 @@ class ServiceStop(Change[ServiceChanged]):
 
     action = "service_stop"
     is_slow = True
+    leader_waits_seconds = SETTLE_SECONDS
     name: ServiceName
     reason: Reason = ""
 
@@ -276,6 +277,7 @@ class ServiceStart(Change[ServiceChanged]):
 
     action = "service_start"
     is_slow = True
+    leader_waits_seconds = SETTLE_SECONDS
     name: ServiceName
     reason: Reason = ""
 

@@ -8,6 +8,11 @@ from msgspec.structs import replace
 from nefia.api.fields import always_sent
 from nefia.api.remarks.remark import Coded, Remark
 
+SETTLE_SECONDS = 1800.0
+"""The longest that the leader waits for a service to start or stop, before it answers with the
+state that the service has. A unit may take ten minutes each to stop, to load and to pass its check.
+"""
+
 
 class Fencing(Struct):
     """One mechanism that ends a service once the leader's lease is over."""

@@ -125,7 +125,8 @@ class Setup:
         A change carries a request id, which makes a retry safe.
         """
         is_slow = request.is_slow and self.timeout is None
-        options.setdefault("timeout", SLOW_SECONDS if is_slow else self.timeout)
+        slow_seconds = SLOW_SECONDS + request.leader_waits_seconds
+        options.setdefault("timeout", slow_seconds if is_slow else self.timeout)
         if request.access is Access.READ:
             consistency = options.setdefault("consistency", self.consistency)
             options["forward"] = consistency != "local"

@@ -8,9 +8,9 @@ from nefia.api.cluster import ServiceList, ServiceReload, ServiceRestart, Servic
 from nefia.api.services import ScheduleStatus, ServiceStatus, stop_seconds
 from nefia.base.container import guard_log_command
 from nefia.base.errors import Conflict, NotFound, ServiceFailed
-from nefia.base.text import format_duration, parse_duration
+from nefia.base.text import format_duration
 from nefia.cli.completion import service_names
-from nefia.cli.framework import SLOW_SECONDS, Group, Setup, pass_setup
+from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import argument_or_option, changing, reading_state
 from nefia.cli.output import Cells, form, line, note, show, show_data, show_table
 from nefia.cli.service_logs import logs
@@ -18,7 +18,6 @@ lazy from nefia.api.queue import RUN_PAYLOAD, QueuePush, key_of_run
 lazy from nefia.api.values import Json
 lazy from nefia.cli.retries import through_failover
 lazy from nefia.cli.tasks.outcomes import show_outcome
-lazy from nefia.config.schema.service_base import LONGEST
 
 POLL_SECONDS = 0.5
 """How often a command that waits for jobs asks the leader about them."""
@@ -105,8 +104,7 @@ def stop(setup: Setup, name: str) -> None:
 
     It stays stopped after a failover. The command waits until a worker's jobs have ended.
     """
-    timeout = setup.timeout or SLOW_SECONDS + parse_duration(LONGEST)
-    answer = setup.answer(ServiceStop(name), timeout=timeout)
+    answer = setup.answer(ServiceStop(name))
     found = answer.result.service
     if found.state != "stopped":
         _explain(found)

@@ -39,7 +39,7 @@ import trio
 
 from nefia.api.remarks import causes
 from nefia.api.remarks.fencing import FencingFailed
-from nefia.api.services import ServiceDetail, ServiceStatus
+from nefia.api.services import SETTLE_SECONDS, ServiceDetail, ServiceStatus
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import GuardLost, NefiaError, ServiceFailed
 from nefia.config import ServiceConfig
@@ -617,15 +617,18 @@ class TenureManager(LeaderServices):
 
     async def settle(self, name: str) -> None:
         supervisor = self.supervisor
-        started_by = self._clock.now() + supervisor.find(name).service.config.start_timeout
+        config = supervisor.find(name).service.config
+        started_by = self._clock.now() + config.start_timeout
+        start_seconds = kind_of(config).before_start_seconds + config.start_timeout
         stop_seconds = sum(map(supervisor.stop_seconds, supervisor.with_dependents(name)))
-        with self._clock.deadline_scope(started_by + stop_seconds):
+        seconds = min(stop_seconds + start_seconds, SETTLE_SECONDS)
+        with self._clock.deadline_scope(self._clock.now() + seconds):
             # A reload may replace the service meanwhile.
             while self.is_serving and not (each := supervisor.shown(name)).is_as_wanted:
                 if each.is_wanted and supervisor.is_paused(each):
                     return  # It starts on the next leader.
                 if each.state is ServiceState.WAITING and self._clock.now() > started_by:
-                    return  # The rest of the time is for a stop, and a worker's takes minutes.
+                    return  # The rest of the time is for a stop or a start that is under way.
                 await sleep(self._clock, POLL_SECONDS)
 
     def job_timeouts(self, name: str) -> int:

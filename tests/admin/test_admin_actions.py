@@ -2,6 +2,7 @@
 
 from itertools import pairwise
 from typing import Any
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -14,6 +15,7 @@ from nefia.admin.actions.dispatcher import SLOW_ACTION_SECONDS
 from nefia.admin.actions.queue import CLAIM_SECONDS
 from nefia.admin.parameters import json_bytes
 from nefia.admin.views import Views
+from nefia.api.services import SETTLE_SECONDS
 from nefia.base.errors import (
     Conflict,
     InvalidArgument,
@@ -312,6 +314,14 @@ class TestForwarding:
             pytest.approx(60 + CLAIM_SECONDS, abs=1),
             SLOW_ACTION_SECONDS + TUNNEL.stop_timeout_ms / 1000,
         ]
+
+    @pytest.mark.parametrize("action", ["service_start", "service_stop"])
+    async def test_outwaits_the_leaders_wait_for_a_service(self, node: Node, action: str) -> None:
+        node.set_service_running = AsyncMock(side_effect=NotLeader("n2 leads"))
+        node.leads = False
+        await ask(node, action, name="db", forward=True)
+        [(_, timeout)] = node.forwarded
+        assert timeout > SETTLE_SECONDS
 
     @pytest.mark.parametrize("action", ["queue_stats", "session_list", "history", "service_list"])
     async def test_of_reads(self, node: Node, action: str) -> None:

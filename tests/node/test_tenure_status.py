@@ -4,6 +4,7 @@ import math
 
 import pytest
 import trio
+from attrs import evolve
 
 from nefia.api.remarks.fencing import FencingFailed
 from nefia.api.services import ServiceDetail
@@ -52,6 +53,18 @@ async def test_an_operator_waits_for_a_service_for_at_most_a_stop_and_a_start(
         node.remember(Remember(STOPPED, "db", YES))
     await node.shown()
     assert await seconds_taken(node.services.settle("db")) == pytest.approx(seconds)
+
+
+@pytest.mark.parametrize(("needed", "waited"), [(9, 9), (math.inf, 11)])
+async def test_an_operator_waits_for_a_slow_start_up_to_a_limit(
+    nursery, monkeypatch, needed, waited
+):
+    monkeypatch.setattr("nefia.services.tenure.SETTLE_SECONDS", 11)
+    slow = evolve(COMMAND, before_start=("load",))
+    node = ServingNode(nursery, slow)
+    node.service["db"].start_seconds = needed
+    await node.lead()
+    assert await seconds_taken(node.services.settle("db")) == pytest.approx(waited, abs=0.2)
 
 
 async def test_an_operator_does_not_wait_on_a_leader_without_a_tenure(nursery):

@@ -250,9 +250,11 @@ class Dispatcher:
         """Forward a change once, under a request id."""
         added = new_request_id(request) | self._queue.delivery_of(request)
         timeout_seconds = None
-        if ACTIONS[request.action].is_slow:
+        action = ACTIONS[request.action]
+        if action.is_slow:
             # The leader's services are those of every server, so this node's own will do.
-            timeout_seconds = SLOW_ACTION_SECONDS + stop_seconds(self._node.services.status())
+            stops = stop_seconds(self._node.services.status())
+            timeout_seconds = SLOW_ACTION_SECONDS + max(stops, action.leader_waits_seconds)
         forwarder = self._node.forwarder
         forwarded = to_forward(request, **added)
         return await forwarder.forward(forwarded, timeout_seconds)
