@@ -48,7 +48,8 @@ def way_back(config: Config, history: History, to: int, pushed: Bundle) -> WayBa
         if secrets := hidden_differences(old, new):
             return NoWayBack(
                 f"version {to} may have other secrets, in {listed(secrets)}. Variables count as "
-                "secrets, and so do files that not every user may read or reach"
+                "secrets, and so do files that not every user may read or reach, and all in a "
+                "Compose project's files except an image"
             )
         require_nothing_revoked(config, as_kept)
     except NefiaError as error:
