@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
 from nefia.admin.attempts import BETWEEN_LEADERS
-from nefia.api.pushes import ConfigCheck, ConfigPush, PushChecked, Pushed, SignedFiles
+from nefia.api.pushes import ConfigCheck, ConfigPush, ConfigTrials, PushChecked, Pushed, SignedFiles
 from nefia.base.caller import caller_user, describe_caller, set_caller
 from nefia.base.errors import (
     Conflict,
@@ -147,8 +147,7 @@ class Sender:
             await self._bundles.on_disk(_require_deleted_everywhere, changes)
         absent = [name for name, each in answers.items() if isinstance(each, NefiaError)]
         is_same = drafted.changes == [] and not any(changes.values())
-        trial = self._node().machine.trials.current
-        is_retry = trial is not None and trial.state == "failed"  # The cause may be gone by now.
+        is_retry = is_same and await self._has_failed()  # The cause may be gone by now.
         is_needless = is_same and not is_retry and await self._is_confirmed(version - 1, absent)
         if not is_needless:
             self._require_majority(answers)
@@ -157,6 +156,22 @@ class Sender:
         if not (source.rollback_of or source.is_staged):  # This node has the new files already.
             changes[self._node().node_id] = drafted.changes or []
         return PushChecked(version, changes, absent, is_needless, unequal)
+
+    async def _has_failed(self) -> bool:
+        """Return whether the newest version has failed its trial.
+
+        A command learns the verdict from the leader, so a script's next push can reach a follower
+        before the verdict does.
+        """
+        trial = self._node().machine.trials.current
+        if trial is None:
+            return False
+        if trial.state == "on_trial":
+            with suppress(NefiaError):  # This node leads, or the command awaits the verdict.
+                known = await self._node().forwarder.ask_leader(ConfigTrials())
+                states = {each.version: each.state for each in known.trials}
+                return states.get(trial.version) == "failed"
+        return trial.state == "failed"
 
     async def _unequal_files(self, statement: Statement, seconds: float) -> list[str]:
         """Return the files that the services run, that differ, and that the push does not copy."""
