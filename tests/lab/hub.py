@@ -6,8 +6,10 @@ server 192.0.2.100 ───────────────────┘
 
 from collections.abc import Sequence
 from contextlib import ExitStack
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
+from nefia.hub.link.endpoints import CONNECTED_SECONDS
 from tests.lab.devices import Device, Devices
 from tests.lab.laptops import Tunnel
 from tests.lab.links import Link
@@ -84,6 +86,20 @@ def await_endpoints(site: Site, keys: Sequence[str], **which: str) -> None:
     at_leisure(
         lambda: all(map(knows_all, site.machines)), "all know where the peers are", pause=0.3
     )
+
+
+def await_sessions(site: Site) -> None:
+    """Wait until any next hub would count all peers as connected.
+
+    A device gets through some seconds before the hub has read and committed its handshake.
+    """
+
+    def knows_all(node: Node) -> bool:
+        since = datetime.now(UTC) - timedelta(seconds=CONNECTED_SECONDS)
+        handshakes = [peer["latest_handshake"] for peer in _peers_of(node)]
+        return all(each and datetime.fromisoformat(each) > since for each in handshakes)
+
+    at_leisure(lambda: all(map(knows_all, site.machines)), "all know of the sessions", pause=0.3)
 
 
 def _peers_of(node: Node, **which: str) -> list[dict[str, Any]]:

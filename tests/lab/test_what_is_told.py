@@ -8,7 +8,7 @@ import pytest
 
 from tests.lab import faults
 from tests.lab.chat import Chat
-from tests.lab.hub import Hub
+from tests.lab.hub import Hub, await_sessions
 from tests.lab.links import Link
 from tests.lab.tunnels import needs_wireguard
 from tests.waiting import at_leisure
@@ -34,6 +34,7 @@ def test_a_laptop_in_the_office_does_not_hide_the_people_at_home(site):
     internet.loss = 0
     chat.hears("all clear")
     hub.groups[1].await_server()
+    await_sessions(site)
 
     internet.loss = 1
     with faults.kill(site.settle()):
