@@ -9,8 +9,6 @@ from tests.lab.site import Site
 from tests.manual.pages import blocks
 from tests.waiting import at_leisure
 
-CHECK = "nefia cluster status --check"
-
 
 def where(site: Site, *argv: str) -> list[NspawnMachine]:
     """Return the machines on which a command succeeds."""
@@ -29,12 +27,9 @@ def test_only_the_leader_runs_postgresql(site: Site, hub: ManualHub):
     append(
         first, "  - {name: db, kind: systemd, accept_local_data: [], unit: postgresql.service}\n"
     )
-    assert f"{server}.service" in first.type("nefia config check")
-    first.type(PUSH)
-    second.type("systemctl start postgresql")
-    at_leisure(lambda: where(site, "pg_isready") == [first, second], "both run the server")
-    for machine in site.powered:
-        assert f"{server}.service" in machine.type(CHECK, fails=True)
+    for command in ("nefia config check", PUSH):
+        assert f"{server}.service" in first.type(command, fails=True)
+    assert where(site, "pg_isready") == [first, second]
 
     keys = f"unit: {server}, accept_local_data: [/var/lib/postgresql]"
     main = f"  - {{name: main, kind: systemd, {keys}}}\n"
