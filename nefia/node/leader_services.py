@@ -8,6 +8,7 @@ import trio
 
 from nefia.api.remarks import Cause
 from nefia.api.remarks.causes import TransferFailed
+from nefia.api.remarks.data import DataUndeclared
 from nefia.api.services import ServiceStatus
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError, NoQuorum, NotFound, ServiceFailed
@@ -91,6 +92,10 @@ class LeaderServices:
     async def attendance(self, since: float, deadline: float) -> list[Attendance]:
         """Return the count of each tunnel that has called devices `since` then, by `deadline`."""
         return []
+
+    async def undeclared_data(self) -> DataUndeclared | None:
+        """Look whether a service writes outside its declared directories now."""
+        return None
 
     def status(self) -> list[ServiceStatus]:
         """Return the status of each service, in the configured order."""

@@ -14,6 +14,7 @@ import trio
 from attrs import field, frozen
 
 from nefia.api.remarks import Remark
+from nefia.api.remarks.data import DataUndeclared
 from nefia.api.services import ServiceDetail
 from nefia.base.errors import GuardLost, ServiceFailed
 from nefia.config import ServiceConfig
@@ -216,6 +217,14 @@ class StartsInParts(Protocol):
 
     def unready_part(self) -> str:
         """Say which part is not ready yet, or not again, or return ""."""
+
+
+@runtime_checkable
+class WritesAnywhere(Protocol):
+    """A service that nothing confines to its declared directories: a unit."""
+
+    async def undeclared_data(self) -> DataUndeclared | None:
+        """Look where it writes now."""
 
 
 @runtime_checkable

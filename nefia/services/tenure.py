@@ -38,6 +38,7 @@ import structlog
 import trio
 
 from nefia.api.remarks import causes
+from nefia.api.remarks.data import DataUndeclared
 from nefia.api.remarks.fencing import FencingFailed
 from nefia.api.services import SETTLE_SECONDS, ServiceDetail, ServiceStatus
 from nefia.base.clock import NodeClock, sleep
@@ -63,6 +64,7 @@ from nefia.services.interface import (
     Sockets,
     Tenure,
     TenureTask,
+    WritesAnywhere,
 )
 from nefia.services.kinds import kind_of
 from nefia.services.reports import Reports
@@ -682,6 +684,12 @@ class TenureManager(LeaderServices):
         tunnels = [it.service for it in self.supervisor.all if isinstance(it.service, CallsDevices)]
         counts = [await each.attendance(since, deadline) for each in tunnels]
         return [each for each in counts if each is not None]
+
+    async def undeclared_data(self) -> DataUndeclared | None:
+        for each in [it.service for it in self.supervisor.all]:
+            if isinstance(each, WritesAnywhere) and (fault := await each.undeclared_data()):
+                return fault
+        return None
 
     def view(self, name: str) -> ServiceStatus:
         self.supervisor.find(name)

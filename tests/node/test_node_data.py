@@ -9,10 +9,8 @@ from unittest.mock import AsyncMock, patch
 import pytest
 import trio
 from attrs import evolve
-from msgspec.structs import replace
 
 from nefia.api.remarks.data import DataUndeclared
-from nefia.api.services import ServiceDetail
 from nefia.base.errors import InvalidConfiguration, NefiaError
 from nefia.config.data_places import Place
 from nefia.config.schema.services import CommandConfig
@@ -406,15 +404,19 @@ async def test_a_switchover_to_a_node_without_the_share_works_right_after_its_re
 async def test_only_a_forced_move_leaves_undeclared_data_behind(shared):
     services = shared.up["n1"].node.services
     fault = DataUndeclared("files", ("/var/lib/files",), "/var/lib/files/rows", (UPLOADS,))
-    detail = ServiceDetail().with_remarks(fault)
-    status = [replace(each, detail=detail) for each in services.status()]
-    with patch.object(services, "status", return_value=status):
+    with patch.object(services, "undeclared_data", return_value=fault):
         for action in ("drain", "remove_peer"):
             assert "/var/lib/files" in await refusal(shared.ask("n1", action, id="n1"))
         said = await refusal(shared.ask("n1", "transfer_leader", to="n2"))
         assert "/var/lib/files" in said
         assert "--force" in said
         await shared.ask("n1", "transfer_leader", to="n2", force=True)
+    await holds(shared, {"files": "n2"}, seconds=0)
+
+
+async def test_a_look_at_the_data_that_hangs_does_not_keep_the_services_here(shared):
+    with patch.object(shared.up["n1"].node.services, "undeclared_data", trio.sleep_forever):
+        await shared.ask("n1", "transfer_leader", to="n2")
     await holds(shared, {"files": "n2"}, seconds=0)
 
 

@@ -77,3 +77,14 @@ async def test_slow_looks_are_rare_unless_one_has_found_something_new(guard):
     with trio.move_on_after(LONGEST_REST_SECONDS):
         await UnitService(INFLUX, guard).failed()
     assert guard.open_files.call_count == 2
+
+
+@pytest.mark.parametrize(
+    ("looks", "is_found"), [([(WAL,), (WAL,)], True), ([(WAL,), ()], False), ([()], False)]
+)
+async def test_a_planned_move_does_not_wait_for_the_watch(guard, looks, is_found):
+    """A switchover two seconds after the start would otherwise find no fault yet."""
+    guard.open_files.side_effect = looks
+    service = UnitService(INFLUX, guard)
+    assert not service.status().remarks
+    assert bool(await service.undeclared_data()) == is_found

@@ -153,8 +153,9 @@ class DataUndeclared(Fault, tag="data_undeclared"):
         if self.shares:
             return (
                 f"name {listed(self.shares)} in the program's own configuration, list that file "
-                "in files:, and push. If the share lacks the data, first stop the program and copy "
-                f"it (docs/guides/data.md). {otherwise}"
+                "in files:, and push. First stop the program and copy its data to the share, since "
+                "a copy there is out of date. An earlier leader may have further data in that "
+                f"directory (docs/guides/data.md). {otherwise}"
             )
         return (
             "add that to the service's data: on the server that has it, and run nefia data accept "

@@ -11,7 +11,6 @@ from nefia.api.cluster import ServiceChanged
 from nefia.api.history import Drained, Happening, ServiceSwitched, SwitchoverCalledOff, Undrained
 from nefia.api.members import Changed, Transferred
 from nefia.api.remarks import causes
-from nefia.api.remarks.data import DataUndeclared
 from nefia.base.errors import CannotServe, Conflict, NefiaError, NotMember
 from nefia.base.text import listed
 from nefia.node.cluster import followers
@@ -31,6 +30,8 @@ OtherScripts: TypeAlias = Callable[[Iterable[str]], Awaitable[dict[str, list[str
 """See `DriftMonitor.other_scripts_on`."""
 
 _log = structlog.get_logger("nefia.node")
+
+LOOK_AT_DATA_SECONDS = 5.0
 
 
 class PlacementRequests:
@@ -59,7 +60,7 @@ class PlacementRequests:
             return Transferred(to, self._replica.raft.term)
         self._require_no_data()
         if not force:
-            self.require_declared_data()
+            await self.require_declared_data()
             to = await self.require_same_code(to)
         has_chosen = False
 
@@ -116,21 +117,24 @@ class PlacementRequests:
                 reason="pinned_data",
             )
 
-    def require_declared_data(self) -> None:
-        """Raise CannotServe if a service has data here of which the cluster knows nothing."""
-        for service in self._transfers.services().status():
-            for each in service.detail.remarks if service.detail else ():
-                if each.code == DataUndeclared.code():
-                    raise CannotServe(
-                        each.message,
-                        hint="do that first. To move without those files, add --force",
-                        reason="pinned_data",
-                    )
+    async def require_declared_data(self) -> None:
+        """Raise CannotServe if a service has data here of which the cluster knows nothing.
+
+        A look can hang on a stalled disk, and that must not keep the services here.
+        """
+        clock = self._transfers.clock
+        with clock.deadline_scope(clock.now() + LOOK_AT_DATA_SECONDS):
+            if fault := await self._transfers.services().undeclared_data():
+                raise CannotServe(
+                    str(fault),
+                    hint="do that first. To move without those files, add --force",
+                    reason="pinned_data",
+                )
 
     async def _require_drainable(self, node_id: str) -> None:
         if node_id == self._replica.raft.node_id and node_id not in self.drains():
             self._require_no_data()
-            self.require_declared_data()
+            await self.require_declared_data()
             await self.require_same_code()
 
     async def cancel_transfer(self, reason: str) -> Changed:

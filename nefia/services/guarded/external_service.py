@@ -10,6 +10,7 @@ import trio
 from attrs import evolve
 from msgspec.structs import replace
 
+from nefia.api.remarks.data import DataUndeclared
 from nefia.api.remarks.files import UnpushedFilesRun
 from nefia.api.remarks.units import UnitNotReloaded
 from nefia.api.services import BEFORE_START_RUNS, ServiceDetail
@@ -453,6 +454,9 @@ class UnitService(ExternalService[SystemdConfig]):
             nursery.start_soon(self._writes.watch)
             self.has_failed(await self._guard.units.end_of(self.config.unit))
             nursery.cancel_scope.cancel()
+
+    async def undeclared_data(self) -> DataUndeclared | None:
+        return await self._writes.look_now()
 
     def runs_once(self) -> bool:
         return self._guard.units.may_be_oneshot(self.config.unit)

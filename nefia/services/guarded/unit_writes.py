@@ -22,6 +22,8 @@ from nefia.guard.sandbox import MAIL_SPOOLS
 
 LOOK_SECONDS = 2.0
 """The pause between two looks. The trial of a push has time for several."""
+SECOND_LOOK_SECONDS = 0.2
+"""That pause before a planned move, for which somebody waits."""
 REST_FACTOR = 50
 LONGEST_REST_SECONDS = 60.0
 """A look at a unit with many descriptors is followed by a pause that many times as long."""
@@ -64,6 +66,16 @@ class UnitWrites:
                     before = found
         finally:
             self.fault = None
+
+    async def look_now(self) -> DataUndeclared | None:
+        """Look afresh, since `fault` is seconds behind a unit that has only just started."""
+        with suppress(GuardLost, GuardMessageMalformed):
+            if not (before := await self._look()):
+                return None
+            await self._guard.sleep(SECOND_LOOK_SECONDS)
+            found = await self._look()
+            return self._fault_for({it: found[it] for it in found if it in before})
+        return self.fault
 
     async def _look(self) -> dict[bytes, bytes]:
         """Return a file for each undeclared directory. A change of `files` shows as drift."""

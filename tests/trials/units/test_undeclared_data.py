@@ -79,6 +79,10 @@ def test_no_planned_step_leaves_a_database_behind_and_the_remedy_works(site):
     for command in (PUSH, "nefia cluster status --check", move, f"nefia cluster drain {first}"):
         assert f"{OWN}," in first.type(command, fails=True)
     assert "data_undeclared" in codes(first, "faults")
+    # The move follows the first acknowledged write at once, before the watch has seen it.
+    write = "until influx -database shop -execute 'insert orders id=18'; do sleep 0.1; done"
+    hurry = f'nefia service restart influx && timeout {SECONDS} sh -c "{write}" && {move}'
+    assert f"{OWN}," in first.type(hurry, fails=True)
     await_row(first)
 
     first.type(f"nefia service stop influx && cp -a {OWN} /var/nas/")
