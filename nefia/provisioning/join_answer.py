@@ -117,7 +117,7 @@ class JoinAnswer(Struct, kw_only=True):
         """Raises Overloaded if a new machine would not accept that much."""
         body = self.body()
         sent = replace(self, file_sets=body.described_sets()) if body else self
-        text = msgspec.json.encode(sent).decode()
+        text = json.dumps(msgspec.to_builtins(sent))
         if len(json.dumps(text)) > MAX_ANSWER_BYTES - ENVELOPE_BYTES:
             raise Overloaded(
                 f"the services' files take more than {format_size(MAX_ANSWER_BYTES)} in transit",
