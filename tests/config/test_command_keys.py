@@ -19,6 +19,7 @@ from nefia.services.checks.eligibility import why_unreadable
 from nefia.services.machine_faults import of_checks
 from tests.cli.fake_daemon import run
 from tests.config.pushed_files import as_root, configure
+from tests.config.pushed_files import code_in_tmp as code_in_tmp
 from tests.config.pushed_files import open_directory as open_directory
 from tests.config.workspace import workspace as workspace
 
@@ -55,6 +56,7 @@ def test_mistakes(tmp_path, keys, said):
 
 
 @pytest.mark.parametrize("key", ["env", "env_file"])
+@pytest.mark.usefixtures("code_in_tmp")
 def test_a_program_is_found_in_the_services_own_path(tmp_path, venv, key):
     (tmp_path / "app.env").write_text(f"PATH={venv}\n")
     values = {"env": {"PATH": venv}, "env_file": tmp_path / "app.env"}

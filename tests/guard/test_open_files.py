@@ -107,13 +107,19 @@ def test_the_directory_to_declare_is_the_highest_that_the_files_owner_has(rows):
 def test_a_look_is_bounded_and_its_answer_takes_any_name(tmp_path, monkeypatch):
     monkeypatch.setattr(open_files, "_own_directory", lambda path, _: os.path.dirname(path))
     with ExitStack() as stack:
+        descriptors = []
         for number in range(MAX_DIRECTORIES + 1):
             directory = tmp_path / os.fsdecode(b"\xff%d" % number)
             directory.mkdir()
-            stack.enter_context(open(directory / "rows", "wb", buffering=0)).write(b"17")
-        files = tuple(written_outside([os.getpid()], []))
+            file = stack.enter_context(open(directory / "rows", "wb", buffering=0))
+            file.write(b"17")
+            descriptors.append(file.fileno())
+        # pytest's own process may hold further files, such as the log of the run.
+        holder = subprocess.Popen(["cat"], stdin=subprocess.PIPE, pass_fds=descriptors)
+        stack.enter_context(holder)
+        files = tuple(written_outside([holder.pid], []))
         monkeypatch.setattr(open_files, "MAX_DESCRIPTORS", 1)
-        assert len(written_outside([os.getpid()], [])) <= 1
+        assert len(written_outside([holder.pid], [])) <= 1
     assert len(files) == MAX_DIRECTORIES
     assert decode_from_guard(encode(Answered(1, "", open_files=files))).open_files == files
     longest = OpenFile(b"\1" * 4096, b"\1" * 4096)
