@@ -23,7 +23,7 @@ from nefia.guard.sandbox import MAIL_SPOOLS
 LOOK_SECONDS = 2.0
 """The pause between two looks. The trial of a push has time for several."""
 SECOND_LOOK_SECONDS = 0.2
-"""That pause before a planned move, for which somebody waits."""
+"""The pause between two looks before a planned move. It is short, since somebody waits."""
 REST_FACTOR = 50
 LONGEST_REST_SECONDS = 60.0
 """A look at a unit with many descriptors is followed by a pause that many times as long."""
@@ -45,11 +45,7 @@ class UnitWrites:
         self._config = config
 
     async def watch(self) -> None:
-        """Keep `fault` up to date until cancelled.
-
-        A directory counts once two looks in a row have found it, since a temporary file may be
-        about to move into place.
-        """
+        """Keep `fault` up to date until cancelled."""
         before: dict[bytes, bytes] = {}
         pause = LOOK_SECONDS
         try:
@@ -58,7 +54,7 @@ class UnitWrites:
                 began = self._guard.now()
                 with suppress(GuardLost, GuardMessageMalformed):
                     found = await self._look()
-                    self.fault = self._fault_for({it: found[it] for it in found if it in before})
+                    self.fault = self._fault_for(before, found)
                     pause = LOOK_SECONDS
                     if found.keys() <= before.keys():
                         rest = REST_FACTOR * (self._guard.now() - began)
@@ -74,7 +70,7 @@ class UnitWrites:
                 return None
             await self._guard.sleep(SECOND_LOOK_SECONDS)
             found = await self._look()
-            return self._fault_for({it: found[it] for it in found if it in before})
+            return self._fault_for(before, found)
         return self.fault
 
     async def _look(self) -> dict[bytes, bytes]:
@@ -84,7 +80,14 @@ class UnitWrites:
         files = await self._guard.open_files(config.unit, allowed)
         return {each.directory: each.path for each in files}
 
-    def _fault_for(self, files: dict[bytes, bytes]) -> DataUndeclared | None:
+    def _fault_for(
+        self, before: dict[bytes, bytes], found: dict[bytes, bytes]
+    ) -> DataUndeclared | None:
+        """Return the fault for the directories that two looks in a row have found.
+
+        One look is not enough, since a temporary file may be about to move into place.
+        """
+        files = {directory: path for directory, path in found.items() if directory in before}
         if not files:
             return None
         config = self._config()
