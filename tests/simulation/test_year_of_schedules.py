@@ -76,7 +76,7 @@ class Year(Scheduled):
         """Leaders that die may leave their change, lose it, or have it arrive after the next's."""
         stale = []
         while change := next_change(self.job, self.record, self.agreed()):
-            assert isinstance(change, c.PushRun), "one wrong clock has made it begin anew"
+            assert isinstance(change, c.PushRun), "one wrong clock has made it begin again"
             assert change.due_s <= self.now
             if self.random.random() < 0.1:
                 stale.append(change)

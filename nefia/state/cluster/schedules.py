@@ -95,7 +95,7 @@ class ScheduleTable(Table[str, Schedule]):
         return TimeOutcome()
 
     def void(self, restored: Queue, now: int) -> None:
-        """Let each schedule begin anew after a restore, without the runs of the snapshot's time."""
+        """Restart each schedule after a restore, without the runs of the snapshot's time."""
         for each in self.in_order():
             self.remove(each.service)
             _cancel_runs(restored, each.service, (PENDING, LEASED), now)
