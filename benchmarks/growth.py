@@ -39,9 +39,9 @@ from benchmarks.measure import (
     table,
 )
 from benchmarks.nefia_cluster import NefiaCluster
-from nefia.admin.client import AdminClient
 from nefia.cli.bench import Calls
 from nefia.cli.bench.load import Load, LoadPlan
+from nefia.client.admin_client import AdminClient
 from tests.lab.daemon import Daemon
 from tests.waiting import until
 

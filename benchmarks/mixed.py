@@ -15,9 +15,9 @@ from attrs import define, field, frozen
 
 from benchmarks.measure import machine, measure_once, positive, sync_seconds, table
 from benchmarks.nefia_cluster import NefiaCluster
-from nefia.admin.client import AdminClient
 from nefia.base.errors import NefiaError
 from nefia.cli.bench.load import LoadPlan, percentile
+from nefia.client.admin_client import AdminClient
 
 PAYLOAD_BYTES = 256
 IN_FLIGHT = 256

@@ -12,9 +12,9 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from nefia.admin.client import AdminClient
 from nefia.cli.bench import Calls, Pushes
 from nefia.cli.bench.load import Exchange, Load, LoadPlan
+from nefia.client.admin_client import AdminClient
 from nefia.state.records import TaskState
 from tests.lab.cluster import new_cluster
 from tests.lab.daemon import Daemon

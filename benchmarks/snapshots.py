@@ -22,9 +22,9 @@ from typing import Any
 import trio
 from attrs import define, field
 
-from nefia.admin.client import AdminClient
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import NefiaError
+from nefia.client.admin_client import AdminClient
 from nefia.daemon.runtime import tune_interpreter
 from nefia.node.settings import SnapshotSettings
 from nefia.node.snapshot.snapshotter import Snapshotter

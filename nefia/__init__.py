@@ -9,11 +9,6 @@ is imported when it is first used.
 
 lazy import nefia.errors as errors  # noqa: F401
 lazy import nefia.logs as logs  # noqa: F401
-lazy from nefia.admin.async_client import AsyncClient
-lazy from nefia.admin.async_worker import AsyncWorker
-lazy from nefia.admin.kv_client import AsyncKvClient, KeyValue, KvClient
-lazy from nefia.admin.typed_client import Client, Session, Task
-lazy from nefia.admin.worker import Lease, Worker
 lazy from nefia.base.clock import BootClock
 lazy from nefia.base.errors import (
     Conflict,
@@ -43,6 +38,11 @@ lazy from nefia.base.errors import (
     TooLarge,
     Undecodable,
 )
+lazy from nefia.client.async_client import AsyncClient
+lazy from nefia.client.async_worker import AsyncWorker
+lazy from nefia.client.kv_client import AsyncKvClient, KeyValue, KvClient
+lazy from nefia.client.typed_client import Client, Session, Task
+lazy from nefia.client.worker import Lease, Worker
 lazy from nefia.config import Config
 lazy from nefia.daemon.embedding import EmbeddedNode, load_config, open_node
 lazy from nefia.services.interface import Tenure

@@ -9,14 +9,14 @@ import threading
 from typing import Any
 
 from nefia.admin.actions import kv as actions
-from nefia.admin.attempts import SlotAttempts
-from nefia.admin.client import encode_request
-from nefia.admin.kv_client import KvClient
-from nefia.admin.parameters import json_bytes
 from nefia.admin.parser import parse_request
 from nefia.admin.protocol import AdminRequest, BadLine
 from nefia.api import kv as api
 from nefia.api.action import Consistency, Request
+from nefia.api.parameters import json_bytes
+from nefia.client.admin_client import encode_request
+from nefia.client.attempts import SlotAttempts
+from nefia.client.kv_client import KvClient
 from nefia.guard import TERM
 from nefia.state.commands import Change, validate
 from nefia.state.machine import Machine

@@ -37,7 +37,7 @@ OWN_MODULES = {
         "nefia.cli.dev.nodes",
         "nefia.config.confinement",
         "nefia.config.queue_worker",
-        "nefia.migrations.carried_over",
+        "nefia.config.migrations.carried_over",
         "nefia.config.validation.schedules",
         "nefia.config.validation.unfenced",
         "nefia.config.validation.services",
@@ -55,7 +55,7 @@ OWN_MODULES = {
     "portal": (
         "nefia.api.judgement",
         "nefia.config.validation.portal",
-        "nefia.migrations.carried_over",
+        "nefia.config.migrations.carried_over",
         "nefia.services.portal",
         "nefia.cli.hub",
         "nefia.hub",

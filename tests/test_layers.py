@@ -20,16 +20,17 @@ pytestmark = pytest.mark.slow
 LAYERS = {
     "nefia": 0,  # the version
     "nefia.base": 1,
-    "nefia.migrations": 1,  # the package alone: see `HOMES`
     "nefia.api": 2,
     "nefia.linux": 2,
     "nefia.raft": 2,
     "nefia.state": 3,
     "nefia.config": 4,
     "nefia.tls": 4,
+    "nefia.client": 5,
     "nefia.guard": 5,
     "nefia.storage": 5,
     "nefia.net": 5,
+    "nefia.diagnosis": 6,
     "nefia.node": 6,
     "nefia.services": 7,
     "nefia.admin": 8,
@@ -134,17 +135,17 @@ TRIO_TIME = frozenset(
 )
 
 LATE_IMPORTS = (
-    "nefia.cli.config_staging",
+    "nefia.cli.config.staging",
     "nefia.cli.dev",
     "nefia.cli.guard",
     "nefia.cli.mcp.models",
     "nefia.cli.mcp.server",
     "nefia.cli.mcp.tools",
-    "nefia.cli.rotate_ca",
-    "nefia.cli.snapshot_changes",
+    "nefia.cli.cert.rotation",
+    "nefia.cli.snapshot.key_changes",
 )
 """Commands that do more than ask a daemon import these only when they run."""
-CLI_IMPORTS = ("nefia.admin.client", "nefia.config", "nefia.base.errors", "nefia.base.text")
+CLI_IMPORTS = ("nefia.client.admin_client", "nefia.config", "nefia.base.errors", "nefia.base.text")
 WITH_LAZY_CODE = ("nefia.cli", "nefia.config")
 """These may call what they import lazily. The daemon reads its configuration in a thread."""
 SLOW_IMPORTS = frozenset(
@@ -164,22 +165,8 @@ OPENSSL_PACKAGES = frozenset({"cryptography", "OpenSSL"})
 OPENSSL_WRAPPER = "nefia.tls.openssl"
 
 
-HOMES = {
-    "nefia.migrations.assignments": "nefia.state",
-    "nefia.migrations.carried_over": "nefia.config",
-    "nefia.migrations.entries_format3": "nefia.state",
-    "nefia.migrations.former_hooks": "nefia.config",
-    "nefia.migrations.log_format3": "nefia.storage",
-    "nefia.migrations.lost_defaults": "nefia.state",
-    "nefia.migrations.sentences": "nefia.api",
-    "nefia.migrations.vpn_restores": "nefia.state",
-}
-"""A migration is part of its caller."""
-
-
 def package_of(module: str) -> str:
-    homes = (home for part, home in HOMES.items() if within(module, part))
-    return next(homes, ".".join(module.split(".")[:2]))
+    return ".".join(module.split(".")[:2])
 
 
 def layer_of(module: str) -> int:
@@ -424,7 +411,7 @@ class TestTheseTestsNotice:
     @pytest.mark.parametrize(
         "source",
         [
-            "from nefia.admin.client import AdminClient",
+            "from nefia.client.admin_client import AdminClient",
             "from nefia import daemon",
             "import nefia.cli.root",
             "import nefia.hub.service",

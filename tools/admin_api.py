@@ -5,9 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, get_args
 
-from nefia.admin import MAX_LINE_BYTES, SOCKET_NAME
 from nefia.admin.actions.table import ACTIONS
-from nefia.admin.parameters import MAX_CONTAINERS, MAX_NESTING, MAX_SEQ_CHARACTERS
 from nefia.admin.server import (
     LAST_ANSWERS_SECONDS,
     MAX_ASKED_BYTES,
@@ -25,6 +23,7 @@ from nefia.api import remarks
 from nefia.api.action import Access, Done, Request
 from nefia.api.cluster import Watch, Watching
 from nefia.api.history import HAPPENINGS
+from nefia.api.parameters import MAX_CONTAINERS, MAX_NESTING, MAX_SEQ_CHARACTERS
 from nefia.api.queue import MAX_CLAIM_WAIT_MS, OWN_QUEUE_PREFIX, QueuePush, QueuePushMany, TaskEvent
 from nefia.api.remarks.faults import (
     SLOW_START_SECONDS,
@@ -34,6 +33,7 @@ from nefia.api.remarks.faults import (
     ServiceDown,
 )
 from nefia.api.sessions import SessionEvent
+from nefia.api.sockets import MAX_LINE_BYTES, SOCKET_NAME
 from nefia.api.values import MAX_REQUEST_ID_CHARACTERS
 from nefia.api.watch import NodeEvent
 from nefia.base.errors import BY_CODE, EXIT_CODES, EXIT_FAILED

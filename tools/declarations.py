@@ -6,9 +6,9 @@ from typing import Any
 
 from msgspec import NODEFAULT, UNSET, Struct, inspect
 
-from nefia.admin.parameters import json_bytes
 from nefia.api.action import Params
 from nefia.api.docstrings import field_doc
+from nefia.api.parameters import json_bytes
 from nefia.api.remarks import Cause
 from nefia.api.values import Duration, Json
 

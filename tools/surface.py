@@ -31,9 +31,9 @@ import msgspec
 import trio
 
 import nefia
-from nefia.admin.client import AdminClient
 from nefia.cli.framework import Setup, commands_of
 from nefia.cli.root import root
+from nefia.client.admin_client import AdminClient
 
 PACKAGE = Path(nefia.__file__).parent
 PATIENCE_SECONDS = 60.0

@@ -14,9 +14,10 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
-from nefia.admin import MAX_LINE_BYTES
 from nefia.admin.actions.table import ACTIONS, COMMANDS
-from nefia.admin.parameters import (
+from nefia.admin.protocol import AdminRequest, BadLine, Seq, decode_object
+from nefia.api.action import Request
+from nefia.api.parameters import (
     MAX_CONTAINERS,
     MAX_SEQ_CHARACTERS,
     WireSeq,
@@ -28,9 +29,8 @@ from nefia.admin.parameters import (
     shown,
     wire_type,
 )
-from nefia.admin.protocol import AdminRequest, BadLine, Seq, decode_object
-from nefia.api.action import Request
 from nefia.api.queue import QueuePush, QueuePushMany, TaskParams
+from nefia.api.sockets import MAX_LINE_BYTES
 from nefia.base.errors import InvalidArgument, NefiaError, TooLarge, UnknownAction
 from nefia.base.text import containers
 

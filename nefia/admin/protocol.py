@@ -13,8 +13,7 @@ import msgspec
 from attrs import frozen
 from msgspec import Raw, Struct
 
-from nefia.admin import MAX_LINE_BYTES
-from nefia.admin.parameters import (
+from nefia.api.parameters import (
     MAX_NESTING,
     MAX_SHOWN_CHARACTERS,
     brackets,
@@ -22,6 +21,7 @@ from nefia.admin.parameters import (
     json_lines,
     shown,
 )
+from nefia.api.sockets import MAX_LINE_BYTES
 from nefia.base.errors import InvalidArgument, NefiaError, NotLeader, TooLarge
 from nefia.base.text import nesting
 

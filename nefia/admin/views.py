@@ -6,8 +6,8 @@ from typing import Any
 
 from msgspec import Raw, defstruct, to_builtins
 
-from nefia.admin.parameters import json_bytes
 from nefia.api import queue, sessions
+from nefia.api.parameters import json_bytes
 from nefia.api.watch import NodeEvent
 from nefia.base.text import format_instant
 from nefia.state.limits import MAX_ANSWER_BYTES

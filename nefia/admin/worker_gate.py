@@ -11,10 +11,10 @@ from functools import partial
 
 from attrs import frozen
 
-from nefia.admin.parameters import json_bytes, shown
 from nefia.admin.protocol import AdminRequest, AnswerLine, Handler, Reply
 from nefia.api import kv
 from nefia.api import queue as api
+from nefia.api.parameters import json_bytes, shown
 from nefia.base.errors import NefiaError, Permission
 from nefia.state.queue.senders import is_key_of_a_sender
 

@@ -42,9 +42,9 @@ lazy from nefia.api.remarks.daemon import CaKeyMissing
 lazy from nefia.config import Config
 lazy from nefia.config.files.named import with_named_files
 lazy from nefia.config.files.reading import collect
+lazy from nefia.config.migrations import carried_over
 lazy from nefia.config.push.store import PushStore
 lazy from nefia.config.service_files import MAX_FILE_BYTES, File, files_of
-lazy from nefia.migrations import carried_over
 lazy from nefia.storage.backup import encryption
 lazy from nefia.storage.backup.archive import MAX_BYTES, ArchivedFile, Backup, Manifest, pack
 lazy from nefia.storage.backup.encryption import Encrypt, require_memory

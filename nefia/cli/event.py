@@ -11,7 +11,6 @@ lazy from ssl import SSLContext
 import click
 lazy import trio
 
-from nefia.admin.client import new_request_id
 from nefia.api.cluster import GetMembers
 from nefia.api.values import Json
 from nefia.base.errors import (
@@ -26,6 +25,7 @@ from nefia.base.text import format_address, parse_address
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import json_value, timeout_option
 from nefia.cli.output import note, show
+from nefia.client.admin_client import new_request_id
 from nefia.config.schema.reactor import SEVERITIES, ReactorConfig, websocket_url
 lazy from nefia.base.clock import BootClock, TrioNodeClock
 lazy from nefia.config.parsing.reactor_files import matches_host, read_tokens

@@ -13,9 +13,6 @@ from typing import Any, NoReturn, Unpack
 import click
 lazy from click.shell_completion import CompletionItem
 
-from nefia.admin.attempts import BETWEEN_LEADERS, RETRY_SECONDS, Attempts, pauses
-from nefia.admin.client import AdminClient, Answer, CallOptions, new_request_id
-from nefia.admin.state_dir import socket_for_client
 from nefia.api.action import Access, Request
 from nefia.base.errors import (
     EXIT_FAILED,
@@ -30,6 +27,9 @@ from nefia.base.errors import (
 )
 from nefia.base.places import require_config
 from nefia.cli import output
+from nefia.client.admin_client import AdminClient, Answer, CallOptions, new_request_id
+from nefia.client.attempts import BETWEEN_LEADERS, RETRY_SECONDS, Attempts, pauses
+from nefia.client.state_dir import socket_for_client
 lazy from nefia.api.cluster import GetStatus, Init, Via
 lazy from nefia.api.remarks import MachineFault, declaration_of
 lazy from nefia.config import Config, load

@@ -11,9 +11,6 @@ from typing import Any
 
 import click
 
-from nefia.admin.attempts import BETWEEN_LEADERS
-from nefia.admin.client import Answer
-from nefia.admin.kv_client import socket_of_service, term_of_write
 from nefia.api.action import Change
 from nefia.api.kv import KeyValue, KeyValuePage, KeyVersion, KvDelete, KvGet, KvList, KvPut
 from nefia.api.values import MAX_PAGE_RECORDS, MAX_VALUE_BYTES
@@ -21,6 +18,9 @@ from nefia.base.errors import InvalidArgument, NotFound, TooLarge
 from nefia.cli.framework import Group, Setup, given, pass_setup, with_retries
 from nefia.cli.options import changing, if_needed_option, reading_state
 from nefia.cli.output import line, show, show_data, show_records
+from nefia.client.admin_client import Answer
+from nefia.client.attempts import BETWEEN_LEADERS
+from nefia.client.kv_client import socket_of_service, term_of_write
 lazy from nefia.cli.paging import show_list
 lazy from nefia.cli.retries import through_failover
 

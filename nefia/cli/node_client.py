@@ -6,14 +6,14 @@ from typing import Any
 
 from attrs import define
 
-from nefia.admin import SOCKET_NAME
-from nefia.admin.client import AdminClient
 from nefia.api.action import Request
 from nefia.api.cluster import GetStatus
 from nefia.api.members import Member
+from nefia.api.sockets import SOCKET_NAME
 from nefia.api.status import Status
 from nefia.base.errors import NefiaError
 from nefia.cli.processes import listeners_at, unix_sockets_of
+from nefia.client.admin_client import AdminClient
 
 STATUS_SECONDS = 1.0
 """The timeout for asking a healthy daemon about itself."""

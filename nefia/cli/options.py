@@ -10,14 +10,14 @@ from typing import Any, NoReturn, cast
 
 import click
 
-from nefia.admin import MAX_LINE_BYTES
-from nefia.admin.client import new_request_id
+from nefia.api.sockets import MAX_LINE_BYTES
 from nefia.api.values import Duration, Json
 from nefia.base.encodings import TYPOGRAPHIC_QUOTES, NotText, decode_text, invisible_character
 from nefia.base.errors import InvalidArgument, NoLeader, TooLarge
 from nefia.base.text import format_duration, parse_duration
 from nefia.cli.framework import Setup, remember, remember_form
 from nefia.cli.output import next_step
+from nefia.client.admin_client import new_request_id
 
 MAX_SHOWN_DIGITS = 40
 MAX_INPUT_BYTES = 8 * MAX_LINE_BYTES

@@ -16,11 +16,11 @@ import click
 from msgspec import to_builtins
 lazy import segno
 
-from nefia.admin.client import Answer
 from nefia.base.container import is_container
 from nefia.base.errors import Changed, NefiaError
 from nefia.base.text import without_controls
 from nefia.cli.formats import to_json, to_yaml
+from nefia.client.admin_client import Answer
 
 FORMATS = ("table", "wide", "json", "yaml")
 FORM = "nefia.form"

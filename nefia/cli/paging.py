@@ -8,12 +8,12 @@ from typing import Any, Protocol
 
 from msgspec.structs import replace
 
-from nefia.admin.attempts import BETWEEN_LEADERS
-from nefia.admin.client import Answer
 from nefia.api.action import Read
 from nefia.api.values import LONG_PAGE_RECORDS, MAX_PAGE_RECORDS
 from nefia.cli.framework import Setup, with_retries
 from nefia.cli.output import form, json_line, note, show_data, write_data
+from nefia.client.admin_client import Answer
+from nefia.client.attempts import BETWEEN_LEADERS
 lazy from nefia.api.hub.tunnels import PeerPage, TunnelList
 
 LIMIT_RANGE = f"From 1 to {MAX_PAGE_RECORDS}, or more with -o json."

@@ -61,13 +61,13 @@ lazy from nefia.config.files.sets import FileSet, is_within
 lazy from nefia.config.files.writing import check, install, overwritten
 lazy from nefia.config.kinds import portal_hosts
 lazy from nefia.config.loader import load_unchecked
+lazy from nefia.config.migrations import carried_over
 lazy from nefia.config.parsing.reader import yaml_text
 lazy from nefia.config.parsing.writer import has_only_comments, with_cluster
 lazy from nefia.config.privacy import OWNER_AND_GROUP, keep_private
 lazy from nefia.config.push import DIRECTORY
 lazy from nefia.config.service_files import directory_of
 lazy from nefia.daemon.runtime import make_state_dir
-lazy from nefia.migrations import carried_over
 lazy from nefia.node.cluster.from_backup import restore_cluster
 lazy from nefia.storage import files
 lazy from nefia.storage.backup.archive import ArchivedFile, Backup, Manifest, unpack

@@ -2,12 +2,12 @@
 
 import sys
 
-from nefia.admin.attempts import DECISIVE, TRANSIENT
-from nefia.admin.client import Answer, new_request_id
 from nefia.api.action import Change
 from nefia.base.errors import OutcomeUnknown
 from nefia.cli.framework import Setup, with_retries
 from nefia.cli.output import note
+from nefia.client.admin_client import Answer, new_request_id
+from nefia.client.attempts import DECISIVE, TRANSIENT
 
 
 def through_failover[T](setup: Setup, request: Change[T], request_id: str = "") -> Answer[T]:

@@ -4,10 +4,10 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from nefia.admin.client import FROZEN_HINT
 from nefia.base.container import is_container
 from nefia.base.errors import OutcomeUnknown
 from nefia.cli.output import note
+from nefia.client.admin_client import FROZEN_HINT
 
 SILENT_SECONDS = 3.0
 

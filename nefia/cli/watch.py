@@ -14,9 +14,6 @@ lazy from rich.live import Live
 lazy from rich.table import Table
 lazy from rich.text import Text
 
-from nefia.admin.client import AdminClient
-from nefia.admin.verdict import Verdict, ask_recorded, ask_verdict, verdict_of
-from nefia.admin.why import Sentence, degradations, services_in
 from nefia.api.cluster import TOPICS, GetHistory, GetMembers, GetStatus
 from nefia.api.history import HistoryEvent
 from nefia.api.members import Members
@@ -30,6 +27,9 @@ from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import duration, reading, streaming
 from nefia.cli.output import cell, is_data, show, show_event, with_code
 from nefia.cli.silence import telling_of_silence
+from nefia.client.admin_client import AdminClient
+from nefia.diagnosis.verdict import Verdict, ask_recorded, ask_verdict, verdict_of
+from nefia.diagnosis.why import Sentence, degradations, services_in
 
 CHANGE_WIDTH = 10
 TOPIC_WIDTH = 10

@@ -22,7 +22,6 @@ import structlog
 import trio
 from attrs import evolve
 
-from nefia.admin import SOCKET_NAME
 from nefia.admin.actions.data import DataActions
 from nefia.admin.actions.dispatcher import Dispatcher, MakeOwners
 from nefia.admin.actions.requeue import ClaimRequeuer
@@ -48,6 +47,7 @@ from nefia.api.remarks import Remark
 from nefia.api.remarks.net import ListensOnLoopback
 from nefia.api.remarks.node import CpuScarce
 from nefia.api.services import stop_seconds
+from nefia.api.sockets import SOCKET_NAME
 from nefia.api.status import Status
 from nefia.base.clock import BootClock, TrioNodeClock
 from nefia.base.errors import (
@@ -68,6 +68,7 @@ from nefia.base.streams import Network, TcpNetwork
 from nefia.base.text import format_address, parse_address
 from nefia.base.threads import in_thread
 from nefia.config import ClusterConfig, Config
+from nefia.config.migrations import carried_over
 from nefia.config.privacy import keep_private
 from nefia.config.queue_worker import planned_stop_seconds
 from nefia.config.schema.grants import Grants
@@ -92,7 +93,6 @@ from nefia.daemon.runtime import (
 from nefia.daemon.service_sockets import ServiceSockets
 from nefia.daemon.startup import take_deferred_reload
 from nefia.daemon.worker_socket import WorkerSocket
-from nefia.migrations import carried_over
 from nefia.net.congestion import why_no_bbr
 from nefia.net.dialer import look
 from nefia.net.handshake import LocalIdentity

@@ -6,13 +6,13 @@ from typing import Any
 
 import trio
 
-from nefia.admin.attempts import RETRY_SECONDS, SlotAttempts, pauses
-from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS
-from nefia.admin.kv_client import require_text, term_of_write
 from nefia.api import kv as api
 from nefia.api.action import Request
 from nefia.api.kv import KeyValue
 from nefia.base.errors import NefiaError, NotFound
+from nefia.client.admin_client import DEFAULT_TIMEOUT_SECONDS
+from nefia.client.attempts import RETRY_SECONDS, SlotAttempts, pauses
+from nefia.client.kv_client import require_text, term_of_write
 from nefia.services.interface import Tenure
 
 _term_of_serve: ContextVar[int | None] = ContextVar("term_of_serve", default=None)

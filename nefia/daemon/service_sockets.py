@@ -17,8 +17,8 @@ from pathlib import Path
 import trio
 from attrs import define, field
 
-from nefia.admin import SERVICE_SOCKET_NAME, SOCKET_NAME, WORKER_SOCKET_NAME
 from nefia.admin.socket_file import listening
+from nefia.api.sockets import SERVICE_SOCKET_NAME, SOCKET_NAME, WORKER_SOCKET_NAME
 from nefia.base.errors import NefiaError, ServiceFailed
 from nefia.base.places import SYSTEM_CONFIG, SYSTEM_STATE_DIR
 from nefia.base.threads import in_thread

@@ -13,9 +13,9 @@ from pathlib import Path
 import structlog
 import trio
 
-from nefia.admin import WORKER_SOCKET_NAME
 from nefia.admin.socket_file import group_id_of, listening
 from nefia.api.remarks.daemon import WorkerSocketFailed
+from nefia.api.sockets import WORKER_SOCKET_NAME
 from nefia.base.errors import NefiaError, Permission
 from nefia.base.threads import in_thread
 from nefia.config.schema.top_level import WorkerSocketConfig

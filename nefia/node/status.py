@@ -1,6 +1,6 @@
 """Builds the JSON objects of `nefia cluster status` and `nefia cluster members`.
 
-The status includes `evidence`, from which `admin.why` explains why there is or is not a leader.
+The status includes `evidence`, from which `diagnosis.why` explains why there is or is not a leader.
 """
 
 import math

@@ -10,9 +10,9 @@ from starlette.responses import Response
 from starlette.routing import Route
 from starlette.types import ASGIApp
 
-from nefia.admin.attempts import TRANSIENT
 from nefia.api.hub.grants import INVITATION_PATH, LOGIN_PATH
 from nefia.base.errors import InvalidArgument, NefiaError, NewerFormat, Overloaded
+from nefia.client.attempts import TRANSIENT
 from nefia.portal import (
     access,
     assign_many,

@@ -7,8 +7,8 @@ from typing import Any, TypeAlias
 
 import trio
 
-from nefia.admin import MAX_LINE_BYTES
 from nefia.api.hub.portal import PortalRequest
+from nefia.api.sockets import MAX_LINE_BYTES
 from nefia.base.errors import NefiaError, NoDaemon, OutcomeUnknown, Overloaded
 
 QUEUE_SECONDS = 5.0

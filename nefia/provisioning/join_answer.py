@@ -29,6 +29,8 @@ from nefia.config.files.body import Body, is_large
 from nefia.config.files.data import data_faults, refuse
 from nefia.config.files.reading import collect
 from nefia.config.files.sets import FileSet
+from nefia.config.migrations import carried_over
+from nefia.config.migrations.carried_over import Record
 from nefia.config.parsing.writer import shared_part
 from nefia.config.push.store import Version
 from nefia.config.service_files import (
@@ -39,8 +41,6 @@ from nefia.config.service_files import (
     group_decides,
     read_files,
 )
-from nefia.migrations import carried_over
-from nefia.migrations.carried_over import Record
 from nefia.node.placement.member_health import Attachment
 from nefia.services.virtual_ip.placement import own_attachments
 from nefia.tls.certificates import untrusted

@@ -25,7 +25,6 @@ from cattrs import Converter
 
 from nefia.base.errors import NewerFormat
 from nefia.base.feature_levels import NEWEST_LEVEL
-from nefia.migrations.entries_format3 import Format3Batch
 from nefia.raft import messages
 from nefia.raft.configuration import MAX_REVOCATIONS, Configuration
 from nefia.raft.entries import Entry
@@ -33,6 +32,7 @@ from nefia.raft.leader import MAX_APPEND_BYTES, MAX_APPEND_ENTRIES
 from nefia.raft.messages import Message
 from nefia.state.commands import GROWN_COMMANDS, Batch, Change
 from nefia.state.levels import has_grown, trimmed
+from nefia.state.migrations.entries_format3 import Format3Batch
 from nefia.state.records import KINDS, Record
 
 MAX_ENCODED_BYTES = 64 * 1024 * 1024

@@ -21,7 +21,6 @@ from hashlib import blake2b
 
 from msgspec.structs import astuple, replace
 
-from nefia.migrations import entries_format3
 from nefia.state import footprint
 from nefia.state.commands import (
     PLAIN_PUSHES,
@@ -40,6 +39,7 @@ from nefia.state.limits import (
     REQUEST_MEMORY_MS,
     effort,
 )
+from nefia.state.migrations import entries_format3
 from nefia.state.queue.tasks import interned
 from nefia.state.records import (
     SEVERAL,

@@ -21,8 +21,6 @@ from typing import Any
 
 from nefia.base.errors import InvalidArgument, NotFound, OtherMachine
 from nefia.base.feature_levels import TRIALS_LEVEL
-from nefia.migrations import assignments, lost_defaults, vpn_restores
-from nefia.migrations.entries_format3 import Format3Change
 from nefia.raft.configuration import RECOVERED, REMOVED, Configuration
 from nefia.raft.timing import MAX_EPOCHS_AHEAD, epoch_of, first_of_epoch
 from nefia.state import commands
@@ -39,6 +37,8 @@ from nefia.state.deduplication import RequestCache, with_texts, without_texts
 from nefia.state.exchange import apply_reports, still_leased
 from nefia.state.kv import KvStore
 from nefia.state.memory_limit import Budget
+from nefia.state.migrations import assignments, lost_defaults, vpn_restores
+from nefia.state.migrations.entries_format3 import Format3Change
 from nefia.state.queue import share
 from nefia.state.queue.index import timer_ms
 from nefia.state.queue.keys import SpentKeys

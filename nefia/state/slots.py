@@ -6,8 +6,8 @@ before, and will never ask for that again. So it numbers its writes within a *sl
 forgets each answer when the slot's next write arrives. A delayed copy of an earlier write is
 recognized by its lower counter. These are the sessions of Ongaro's dissertation, section 6.3.
 
-A slot's last answer is found by its request id, as any other is (`deduplication`). `admin.attempts`
-has the writer's side. A worker numbers its claims in the same way, and a producer its pushes.
+A slot's last answer is found by its request id, as any other is (`deduplication`). The writer's
+side is `client.attempts`. A worker numbers its claims in the same way, and a producer its pushes.
 """
 
 from collections import OrderedDict

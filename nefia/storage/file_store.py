@@ -17,7 +17,6 @@ from outcome import Outcome, Value
 from nefia.api.remarks.node import LostEntries
 from nefia.base import errors
 from nefia.base.clock import NodeClock, TrioNodeClock, sleep, tick
-from nefia.migrations.log_format3.migration import migrate_if_needed
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry, EntryId, Loss
 from nefia.storage import files
@@ -26,6 +25,7 @@ from nefia.storage.interface import LOW_BYTES, NO_MARK, DiskSpace, Ended, Identi
 from nefia.storage.io_thread import IoThread, Job, Then
 from nefia.storage.locking import DirectoryLock
 from nefia.storage.loss_file import describe
+from nefia.storage.migrations.migration import migrate_if_needed
 from nefia.storage.snapshot.file_store import SNAPSHOTS_DIRECTORY, FileSnapshots
 from nefia.storage.wal import log_files
 from nefia.storage.wal.direct_writer import DirectWriter

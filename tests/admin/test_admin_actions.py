@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from nefia.admin import views
 from nefia.admin.actions.dispatcher import SLOW_ACTION_SECONDS
 from nefia.admin.actions.queue import CLAIM_SECONDS
-from nefia.admin.parameters import json_bytes
 from nefia.admin.views import Views
+from nefia.api.parameters import json_bytes
 from nefia.api.services import SETTLE_SECONDS
 from nefia.base.errors import (
     Conflict,

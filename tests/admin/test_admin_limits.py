@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from nefia.admin.parameters import MAX_CONTAINERS
 from nefia.admin.parser import parse_request
 from nefia.admin.protocol import BadLine
 from nefia.api import queue
+from nefia.api.parameters import MAX_CONTAINERS
 from nefia.base.errors import NefiaError
 from nefia.state import limits
 from tests.admin.perfect_node import Node, ask

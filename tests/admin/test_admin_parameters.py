@@ -11,10 +11,10 @@ from hypothesis import strategies as st
 
 from nefia.admin import parser
 from nefia.admin.actions.table import ACTIONS
-from nefia.admin.parameters import MAX_NESTING, parameters_of, wire_type
 from nefia.admin.parser import parse_carefully, parse_request
 from nefia.admin.protocol import AdminRequest, BadLine
 from nefia.api.cluster import TOPICS
+from nefia.api.parameters import MAX_NESTING, parameters_of, wire_type
 from nefia.api.queue import QueuePush, QueuePushMany, TaskParams
 from nefia.state.records import TaskState
 from tools.declarations import label

@@ -8,9 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nefia.admin import MAX_LINE_BYTES
 from nefia.admin.actions.table import ACTIONS
-from nefia.admin.parameters import MAX_NESTING, json_bytes, parameters_of, wire_type
 from nefia.admin.parser import parse_request
 from nefia.admin.protocol import (
     AdminRequest,
@@ -21,7 +19,9 @@ from nefia.admin.protocol import (
     encode_error,
 )
 from nefia.admin.views import Views
+from nefia.api.parameters import MAX_NESTING, json_bytes, parameters_of, wire_type
 from nefia.api.queue import MAX_CLAIM_WAIT_MS, Pushed
+from nefia.api.sockets import MAX_LINE_BYTES
 from nefia.base.errors import Internal, NotLeader
 from nefia.state.records import TaskState
 from tests.state.wire_records import task

@@ -16,10 +16,10 @@ import pytest
 import trio
 import trio.testing
 
-from nefia.admin import MAX_LINE_BYTES, server
-from nefia.admin.client import AdminClient
+from nefia.admin import server
 from nefia.admin.protocol import AdminRequest, Handler, Reply
 from nefia.admin.server import serve_admin, serve_connection
+from nefia.api.sockets import MAX_LINE_BYTES
 from nefia.base.errors import (
     DataInUse,
     InvalidConfiguration,
@@ -31,6 +31,7 @@ from nefia.base.errors import (
     Permission,
     TooLarge,
 )
+from nefia.client.admin_client import AdminClient
 from tests.admin.raw_client import Client, connected, echo, line, serving
 from tests.waiting import LIMIT_SECONDS
 

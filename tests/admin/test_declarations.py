@@ -8,12 +8,12 @@ import pytest
 from nefia.admin.actions.data import DataActions
 from nefia.admin.actions.service import LogActions
 from nefia.admin.actions.table import ACTIONS, COMMANDS
-from nefia.admin.client import AdminClient
 from nefia.admin.parser import parse_request
 from nefia.alerts.probe import Probe
 from nefia.api import cluster, queue, values
 from nefia.api.docstrings import field_doc
 from nefia.base.errors import Undecodable
+from nefia.client.admin_client import AdminClient
 from nefia.daemon.daemon import make_dispatcher
 from nefia.daemon.reload import ReloadPreview
 from nefia.provisioning.certificates import CertificateManager

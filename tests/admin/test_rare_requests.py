@@ -6,16 +6,17 @@ from types import SimpleNamespace
 
 import pytest
 
-from nefia.admin import SERVICE_SOCKET_NAME, client, pushing, termination
 from nefia.admin.actions.table import COMMANDS
-from nefia.admin.blocking import finished
 from nefia.admin.parser import parse_request
 from nefia.admin.protocol import AdminRequest
 from nefia.admin.worker_gate import WorkerGate
 from nefia.api.hub.guests import Guest, PortalInviteMany
 from nefia.api.queue import QueuePush
+from nefia.api.sockets import SERVICE_SOCKET_NAME
 from nefia.api.values import Json
 from nefia.base.errors import InvalidArgument, Permission, TooLarge
+from nefia.client import admin_client, pushing, termination
+from nefia.client.blocking import finished
 from nefia.state.commands import DeleteValue, DeleteValueInSlot
 
 CLAIM = {"limit": 1, "slot": "s", "slot_counter": 1, "request_id": "r"}
@@ -85,7 +86,7 @@ def test_a_single_task_that_is_too_large_is_not_halved():
 
 
 def test_a_closed_socket_of_a_service_does_not_suggest_the_admin_group():
-    error = client._not_connected(f"/run/shop/{SERVICE_SOCKET_NAME}", PermissionError())
+    error = admin_client._not_connected(f"/run/shop/{SERVICE_SOCKET_NAME}", PermissionError())
     assert isinstance(error, Permission)
     assert error.hint == "it is for the user: of that service, or the User= of its unit"
 

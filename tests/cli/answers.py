@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from tests.admin import statuses
+from tests.diagnosis import statuses
 
 HEARD = [statuses.peer(name, heard_ms=9) for name in ("node-2", "node-3")]
 STATUS = statuses.sent(

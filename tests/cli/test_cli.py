@@ -22,9 +22,9 @@ from nefia.base import errors
 from nefia.base.build import build_id
 from nefia.cli.framework import commands_of
 from nefia.cli.root import root
-from tests.admin import statuses
 from tests.cli.answers import MEMBERS, STATUS, member
 from tests.cli.fake_daemon import TASK, FakeDaemon, ask, run, sent
+from tests.diagnosis import statuses
 
 
 class TestStatus:

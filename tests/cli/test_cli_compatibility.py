@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.admin import statuses
 from tests.cli.fake_daemon import TASK, ask, run
+from tests.diagnosis import statuses
 
 ADD = ("cluster", "add-peer", "node-2", "--addr", "10.0.0.2:9700")
 REMOVE = ("cluster", "remove-peer", "node-2")

@@ -9,7 +9,6 @@ from decimal import Decimal
 import pytest
 
 import nefia
-from nefia.admin import kv_client
 from nefia.base.errors import (
     InvalidArgument,
     LeaseLost,
@@ -18,6 +17,7 @@ from nefia.base.errors import (
     OutcomeUnknown,
     Permission,
 )
+from nefia.client import kv_client
 from nefia.state.records import KvRefusal
 from tests.cli.fake_daemon import FakeDaemon, ask, run, sent
 

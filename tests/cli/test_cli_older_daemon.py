@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from nefia.admin.client import AdminClient
 from nefia.base.errors import EXIT_USAGE, InvalidArgument, NefiaError, UnknownAction
+from nefia.client.admin_client import AdminClient
 from tests.cli.fake_daemon import FakeDaemon, run
 
 HINT = 'did you mean "queue_stats"?'

@@ -9,7 +9,7 @@ from ruamel.yaml import YAML
 
 from nefia.admin.protocol import AdminRequest
 from nefia.base.errors import NoLeader, OutcomeUnknown
-from nefia.cli.tasks.manage import MAX_QUOTED_CHARACTERS
+from nefia.cli.queue.manage import MAX_QUOTED_CHARACTERS
 from tests.cli.fake_daemon import TASK, FakeDaemon, ask, run, sent
 
 SESSION = {

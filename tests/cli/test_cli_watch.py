@@ -20,7 +20,6 @@ from click.testing import Result
 from msgspec import to_builtins
 from msgspec.structs import replace
 
-from nefia.admin.verdict import verdict_of
 from nefia.api.cluster import Services
 from nefia.api.conditions import Condition, Conditions
 from nefia.api.history import HistoryEvent
@@ -32,7 +31,9 @@ from nefia.api.status import Status
 from nefia.api.watch import MembershipEvent, ServiceEvent
 from nefia.base.errors import NoLeader
 from nefia.cli.cluster.status import EVENT_COLUMNS, NOT_IN_WIDE
-from tests.admin.statuses import (
+from nefia.diagnosis.verdict import verdict_of
+from tests.cli.fake_daemon import EVENT, Answer, FakeDaemon, ask, run
+from tests.diagnosis.statuses import (
     BOTH,
     FAILED,
     LEADING,
@@ -47,7 +48,6 @@ from tests.admin.statuses import (
     sent,
     status,
 )
-from tests.cli.fake_daemon import EVENT, Answer, FakeDaemon, ask, run
 
 MEMBERS = Members(
     members=[member("node-2", "Unreachable", reachable=False, last_contact_ms=4711, lag=12)],

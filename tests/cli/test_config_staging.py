@@ -6,7 +6,7 @@ import shutil
 import pytest
 
 from nefia.base.errors import InvalidArgument, InvalidConfiguration
-from nefia.cli.config_staging import staged_bundle
+from nefia.cli.config.staging import staged_bundle
 from nefia.config import load
 from nefia.config.push.bundle import Bundle, pack
 from tests.config.pushed_files import as_root, with_namespaces

@@ -19,9 +19,9 @@ from pathlib import Path
 
 import pytest
 
-from nefia.admin.client import AdminClient
 from nefia.base.errors import InvalidArgument, InvalidConfiguration, NefiaError
 from nefia.cli.dev import _nefia, main, nodes
+from nefia.client.admin_client import AdminClient
 from nefia.config import load
 from tests.processes import lives
 from tests.waiting import LIMIT_SECONDS, until

@@ -10,8 +10,8 @@ from attrs import evolve
 from nefia.base.errors import InvalidConfiguration, Permission
 from nefia.cli import backup
 from nefia.config.confinement import is_confined
+from nefia.config.migrations import carried_over
 from nefia.linux import landlock
-from nefia.migrations import carried_over
 from tests.cli.backups import machine, open_directory  # noqa: F401 - fixtures
 from tests.cli.fake_daemon import FakeDaemon, run
 from tests.config.old_node import CLOCK, DECLARED

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from nefia.cli.tasks.periods import DAY_SECONDS, calendar_period
+from nefia.cli.queue.periods import DAY_SECONDS, calendar_period
 from nefia.state import commands as c
 from tests.cli.fake_daemon import TASK, FakeDaemon, run
 from tests.state.state_driver import Driver

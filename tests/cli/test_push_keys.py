@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from tests.admin.real_queue import queue_in
 from tests.cli.fake_daemon import FakeDaemon, run
+from tests.client.real_queue import queue_in
 
 DAILY = ("--period=day", "--zone=UTC")
 

@@ -5,9 +5,9 @@ from datetime import UTC, datetime
 
 import pytest
 
-from nefia.admin.reports import DROPPED
 from nefia.api.queue import lease_expiry
-from nefia.cli.tasks.result import OUTCOME_UNKNOWN
+from nefia.cli.queue.result import OUTCOME_UNKNOWN
+from nefia.client.reports import DROPPED
 from tests.cli.fake_daemon import TASK, FakeDaemon, run
 
 

@@ -11,10 +11,10 @@ from types import SimpleNamespace
 import pytest
 
 import nefia
-from nefia.admin.reports import AttemptFailed
-from nefia.cli.tasks import task_command
-from nefia.cli.tasks.pool import Pool
-from nefia.cli.tasks.task_command import MAX_OUTPUT_BYTES, Secrets
+from nefia.cli.queue import task_command
+from nefia.cli.queue.pool import Pool
+from nefia.cli.queue.task_command import MAX_OUTPUT_BYTES, Secrets
+from nefia.client.reports import AttemptFailed
 from nefia.config.schema.services import CommandConfig
 from nefia.guard.ipc import Start
 from nefia.guard.kinds.factory import plan_of

@@ -13,11 +13,11 @@ from types import SimpleNamespace
 import pytest
 
 import nefia
-from nefia.admin.reports import AttemptFailed, AttemptPostponed
 from nefia.api.queue import has_not_begun, lease_expiry
-from nefia.cli.tasks.remote import RemoteCommand
-from nefia.cli.tasks.result import OUTCOME_UNKNOWN
-from nefia.cli.tasks.work import _is_cancelled
+from nefia.cli.queue.remote import RemoteCommand
+from nefia.cli.queue.result import OUTCOME_UNKNOWN
+from nefia.cli.queue.work import _is_cancelled
+from nefia.client.reports import AttemptFailed, AttemptPostponed
 from tests.cli.fake_daemon import FakeDaemon
 from tests.cli.jobs import AWKWARD, HELD, SHELLS, command, task
 from tests.waiting import until

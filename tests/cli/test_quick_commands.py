@@ -29,14 +29,14 @@ NEVER = (
     *("trio", "cattrs", "structlog", "msgpack", "asyncio", "OpenSSL", "hypothesis"),
     *("attr", "ruamel", "rich", "ssl", "subprocess", "logging", "click.shell_completion"),
     *("nefia.config", "nefia.state", "nefia.raft", "nefia.hub", "nefia.api.hub.tunnels"),
-    *("nefia.admin.typed_client", "nefia.cli.watch"),
+    *("nefia.client.typed_client", "nefia.cli.watch"),
 )
 PAGING = "nefia.cli.paging"
 OF_CLUSTER = ("nefia.api.cluster", "nefia.api.remarks")
 NOT_FOR = {
     "cluster status": (PAGING, "nefia.api.queue", "nefia.cli.cluster.join"),
     "cluster members": (PAGING, "nefia.api.queue", "nefia.cli.cluster.join"),
-    "queue push 1": (*OF_CLUSTER, PAGING, "nefia.cli.tasks.manage", "nefia.cli.tasks.work"),
+    "queue push 1": (*OF_CLUSTER, PAGING, "nefia.cli.queue.manage", "nefia.cli.queue.work"),
     "kv get key": (*OF_CLUSTER, PAGING, "nefia.api.queue"),
     "kv list": (*OF_CLUSTER, "nefia.api.queue"),
 }

@@ -21,18 +21,20 @@ from nefia.base.errors import (
     Permission,
     ServiceFailed,
 )
-from nefia.cli import alerts, config, drill, reload_order, restore, rotate_ca
+from nefia.cli import alerts, config, drill, restore
+from nefia.cli.cert import rotation
 from nefia.cli.cluster import join, recover
+from nefia.cli.config import reload_order
 from nefia.cli.drill import observers, runner
 from nefia.cli.framework import Setup
-from nefia.cli.tasks.periods import may_be_summer_hour
+from nefia.cli.queue.periods import may_be_summer_hour
 from nefia.config.push.uncopied import IMAGE
 from nefia.config.schema.services import HookConfig
 from nefia.services import machine_faults
 from nefia.services.virtual_ip import placement
-from tests.admin import statuses
-from tests.admin.statuses import member
 from tests.cli.fake_daemon import FakeDaemon, run
+from tests.diagnosis import statuses
+from tests.diagnosis.statuses import member
 
 
 @pytest.fixture(autouse=True)
@@ -215,7 +217,7 @@ def test_only_a_mistake_in_its_own_places_refuses_a_restore(key, refuses):
 
 def test_a_script_must_name_each_key_that_a_new_ca_certifies():
     with pytest.raises(InvalidArgument, match="needs confirmation") as refusal:
-        rotate_ca._require_confirmed(["ab12"], confirmed=())
+        rotation._require_confirmed(["ab12"], confirmed=())
     assert "--confirm KEY" in refusal.value.hint
 
 

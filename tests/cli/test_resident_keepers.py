@@ -5,8 +5,8 @@ import signal
 
 import pytest
 
-from nefia.admin.reports import AttemptFailed
 from nefia.base.resident_keepers import ResidentKeepers
+from nefia.client.reports import AttemptFailed
 from tests.cli.jobs import HELD, command, task
 from tests.processes import lives
 from tests.waiting import until

@@ -6,7 +6,7 @@ import pytest
 
 from nefia.api.service_logs import MAX_LOG_ENTRIES
 from nefia.base.errors import NotFound, ShuttingDown
-from nefia.cli import service_logs
+from nefia.cli.service import logs as service_logs
 from tests.cli.fake_daemon import FakeDaemon, ask, run
 
 AT = "2026-01-02T03:04:05"

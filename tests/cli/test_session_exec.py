@@ -11,8 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import nefia
-from nefia.cli.sessions import execution
-from nefia.cli.sessions.ssh import ReportFilter
+from nefia.cli.session import execution
+from nefia.cli.session.ssh import ReportFilter
 from tests.cli.fake_ssh import remote as remote
 from tests.cli.jobs import AWKWARD, SHELLS
 

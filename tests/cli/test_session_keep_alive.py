@@ -3,7 +3,7 @@
 import pytest
 
 from nefia.base.errors import NoQuorum, OutcomeUnknown
-from nefia.cli.sessions import execution
+from nefia.cli.session import execution
 from tests.cli.fake_ssh import remote as remote
 
 

@@ -4,10 +4,10 @@ import socket
 
 import pytest
 
-from nefia.admin import SOCKET_NAME
+from nefia.api.sockets import SOCKET_NAME
 from nefia.cli import silence
-from tests.admin.statuses import BOTH, status
 from tests.cli.fake_daemon import ask, run
+from tests.diagnosis.statuses import BOTH, status
 
 
 @pytest.mark.parametrize("command", ["status", "why", "cluster members"])

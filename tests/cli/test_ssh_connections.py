@@ -8,9 +8,9 @@ import tempfile
 
 import pytest
 
-from nefia.cli.tasks import ssh_connections
-from nefia.cli.tasks.ssh_command import NoConnection, Route, SshCommand
-from nefia.cli.tasks.ssh_connections import Connections
+from nefia.cli.queue import ssh_connections
+from nefia.cli.queue.ssh_command import NoConnection, Route, SshCommand
+from nefia.cli.queue.ssh_connections import Connections
 
 pytestmark = pytest.mark.skipif(not shutil.which("ssh"), reason="needs ssh")
 
@@ -93,7 +93,7 @@ def test_without_an_idle_time_no_connection_is_kept():
 
 KILLED_WORKER = """
 import os, signal
-from nefia.cli.tasks.ssh_connections import Connections, SshCommand
+from nefia.cli.queue.ssh_connections import Connections, SshCommand
 connection = Connections(SshCommand(["true"]), 1).take("a", os.environ)
 os.kill(os.getpid(), signal.SIGKILL)
 """

@@ -5,8 +5,8 @@ from unittest.mock import Mock
 
 import pytest
 
+from nefia.cli.config.old_daemon import notes_before_upgrade
 from nefia.cli.framework import Setup
-from nefia.cli.old_daemon import notes_before_upgrade
 from nefia.config.schema.services import WireguardConfig
 from nefia.state.codec import RECORDS
 from nefia.state.records import Identity, KeyValue, TunnelPeer

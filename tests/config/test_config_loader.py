@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from nefia import config
-from nefia.admin.state_dir import state_dir_for_client
 from nefia.base import places
 from nefia.base.errors import EXIT_USAGE, InvalidConfiguration, Permission
+from nefia.client.state_dir import state_dir_for_client
 from nefia.config.loader import read_state_dir
 
 HOME = Path("/home/user")

@@ -9,9 +9,9 @@ from contextlib import contextmanager
 
 import pytest
 
-from nefia.admin.state_dir import state_dir_for_client
 from nefia.base import places
 from nefia.base.errors import Permission
+from nefia.client.state_dir import state_dir_for_client
 from nefia.config import load
 from nefia.config.privacy import keep_private
 from tests.config.pushed_files import open_directory as open_directory

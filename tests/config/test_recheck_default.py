@@ -7,8 +7,8 @@ import pytest
 
 from nefia.base.errors import InvalidConfiguration
 from nefia.config.diff import differing
+from nefia.config.migrations import carried_over
 from nefia.config.schema.portal import Launch
-from nefia.migrations import carried_over
 from nefia.node.settings import config_digests, digest_of
 from nefia.portal.server import _openid_settings
 from nefia.services.portal import PortalService

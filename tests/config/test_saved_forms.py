@@ -7,7 +7,7 @@ import textwrap
 
 import pytest
 
-from nefia.admin import MAX_LINE_BYTES
+from nefia.api.sockets import MAX_LINE_BYTES
 from nefia.base.errors import InvalidConfiguration, TLSFailed
 from nefia.cli.cluster.join import _read_token
 from nefia.config.parsing.reactor_files import read_tokens, server_context

@@ -17,7 +17,7 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from nefia.admin.client import AdminClient, connect
+from nefia.client.admin_client import AdminClient, connect
 from nefia.storage.io_thread import Job
 from tests.net.net_memory import MemoryNetwork
 from tests.node.simulated import at_once
@@ -75,9 +75,9 @@ def simulated_machine():
         "nefia.provisioning.clocks_and_io.Surroundings.utc": (
             lambda _: datetime.fromtimestamp(unix_time(), UTC)
         ),
-        "nefia.admin.client.connect": _connect_to_daemon,
+        "nefia.client.admin_client.connect": _connect_to_daemon,
         # A simulated connection has no descriptor that could be kept.
-        "nefia.admin.kept_connections.KeptConnection.close": AdminClient.close,
+        "nefia.client.kept_connections.KeptConnection.close": AdminClient.close,
         "nefia.cli.cluster.join_client._connect": partial(blocking.connect_to_join, loopback.dial),
     }
     with pytest.MonkeyPatch.context() as patch:

@@ -6,7 +6,7 @@ from decimal import Decimal
 import pytest
 
 import nefia
-from nefia.admin.kv_client import KvClient
+from nefia.client.kv_client import KvClient
 from nefia.daemon.embedded_kv import EmbeddedKv, serve_fenced
 from nefia.services.interface import Tenure
 

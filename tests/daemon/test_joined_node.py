@@ -21,9 +21,9 @@ from nefia.base.errors import ServiceFailed
 from nefia.cli import units
 from nefia.cli.cluster import join as join_command
 from nefia.config import load
+from nefia.config.migrations import carried_over
 from nefia.config.push.store import PushStore, Version
 from nefia.hub.link import joining
-from nefia.migrations import carried_over
 from nefia.provisioning.join_answer import Owner
 from nefia.state.cluster.statements import encode_statement
 from nefia.state.records import Statement

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from nefia.api.remarks.net import OwnAddressMissing, RaftPortUnreachable
 from nefia.daemon.own_address import why_nobody_connects
-from tests.admin.statuses import NONE, gone, peer, status
+from tests.diagnosis.statuses import NONE, gone, peer, status
 
 OWN = "127.0.0.1"
 FOREIGN = "203.0.113.9"

@@ -9,8 +9,8 @@ import pytest
 import trio
 from attrs import evolve
 
-from nefia.admin import SERVICE_SOCKET_NAME
 from nefia.api.remarks.node import VirtualIpOnOtherLink
+from nefia.api.sockets import SERVICE_SOCKET_NAME
 from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, Permission
 from nefia.config.schema.grants import Grants
 from nefia.config.schema.services import CommandConfig

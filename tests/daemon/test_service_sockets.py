@@ -9,9 +9,9 @@ import pytest
 import trio
 from attrs import evolve
 
-from nefia.admin import state_dir
 from nefia.base.errors import Permission, ServiceFailed
 from nefia.base.places import SYSTEM_CONFIG, SYSTEM_STATE_DIR
+from nefia.client import state_dir
 from nefia.config.schema.compose import ComposeConfig
 from nefia.config.schema.services import CommandConfig
 from nefia.config.schema.systemd import SystemdConfig

@@ -104,7 +104,7 @@ REPORTING_DAEMON = """
 import json, linecache, signal, sys
 from nefia import cli
 def report(*_):
-    from nefia.admin.parameters import wire_type
+    from nefia.api.parameters import wire_type
     decodable = wire_type.cache_info().currsize
     print(json.dumps([list(sys.modules), list(linecache.cache), decodable]), flush=True)
 signal.signal(signal.SIGUSR2, report)

@@ -7,7 +7,7 @@ import anyio
 import pytest
 
 import nefia
-from tests.admin.event_loops import at_once, in_both_loops, soon
+from tests.client.event_loops import at_once, in_both_loops, soon
 from tests.lab.cluster import all_tasks, new_cluster
 from tests.lab.daemon import PATIENT
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from nefia.config.migrations.carried_over import FILE_NAME
 from nefia.linux import landlock
-from nefia.migrations.carried_over import FILE_NAME
 from tests.config.pushed_files import as_root, with_namespaces
 from tests.end_to_end.own_disks import machines
 from tests.waiting import at_leisure

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.admin.queue_daemon import QueueDaemon
+from tests.client.queue_daemon import QueueDaemon
 from tests.manual.pages import program
 from tests.waiting import until
 

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from nefia.cli.tasks.result import OUTCOME_UNKNOWN
+from nefia.cli.queue.result import OUTCOME_UNKNOWN
 from tests.end_to_end.fleet import NEEDS_FLEET, Fleet
 from tests.lab import faults
 from tests.waiting import at_leisure, until

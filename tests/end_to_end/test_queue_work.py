@@ -186,8 +186,8 @@ def test_as_a_service_it_leaves_all_of_stop_timeout_to_its_commands(tmp_path):
 
 
 HANGING_WORKER = """
-import socket, nefia, nefia.admin.overrun
-nefia.admin.overrun.GRACE_SECONDS = 3
+import socket, nefia, nefia.client.overrun
+nefia.client.overrun.GRACE_SECONDS = 3
 
 def do(task, lease):
     ours, theirs = socket.socketpair()

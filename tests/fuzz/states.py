@@ -13,8 +13,8 @@ from typing import Any, get_args, get_origin
 import msgspec
 from msgspec.structs import replace
 
-from nefia.admin.parameters import json_bytes
 from nefia.admin.views import Views
+from nefia.api.parameters import json_bytes
 from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.state import codec, commands, limits
 from nefia.state.application import hosted

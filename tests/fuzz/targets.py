@@ -13,9 +13,9 @@ from random import Random
 
 from attrs import evolve, frozen
 
-from nefia.admin import MAX_LINE_BYTES
 from nefia.admin.parser import parse_request
 from nefia.admin.protocol import AdminRequest, BadLine, LineBuffer, encode_error
+from nefia.api.sockets import MAX_LINE_BYTES
 from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.net import handshake
 from nefia.net.channel import MAX_HELLO_BYTES, FrameKind, FrameReader, header

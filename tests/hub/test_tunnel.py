@@ -27,9 +27,9 @@ from nefia.hub.service import (
     MAX_SHOWN_PEERS,
     POLL_SECONDS,
 )
-from nefia.migrations.vpn_restores import replaced_by
 from nefia.services.interface import Tenure
 from nefia.state.commands import AdvanceTime
+from nefia.state.migrations.vpn_restores import replaced_by
 from nefia.state.records import PeerSighting
 from nefia.tls.tunnel_keys import seal
 from tests.hub.fake_tunnel import (

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from nefia.admin.client import AdminClient
+from nefia.client.admin_client import AdminClient
 from tests import ROOT
 from tests.kernel.unit_machine import DAEMON, GUARD, needs_guest
 from tests.lab.observer import TRACEBACK

@@ -13,10 +13,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from nefia.admin.client import AdminClient
-from nefia.admin.why import degradations
 from nefia.api.cluster import GetStatus
 from nefia.base.errors import NefiaError
+from nefia.client.admin_client import AdminClient
+from nefia.diagnosis.why import degradations
 from nefia.guard.ipc import LOCK_NAME
 from tests import fork_server
 from tests.waiting import LIMIT_SECONDS, SLOWDOWN, until

@@ -13,10 +13,10 @@ from datetime import datetime
 from enum import Enum
 from typing import Any, ClassVar
 
-from nefia.admin.why import degradations
 from nefia.api.cluster import GetStatus
 from nefia.api.faults import silent_voters, unreachable
 from nefia.api.remarks.faults import WorkerAwaitsJobs
+from nefia.diagnosis.why import degradations
 from tests.lab.clients import Client, Span
 from tests.lab.lookups import Lookups
 from tests.lab.node import Node

@@ -5,8 +5,8 @@ from tests.manual.pages import Block, commands, section
 FILES = {
     "worker.py": "tests/manual/workers.py",
     "django_worker.py": "tests/end_to_end/test_django_worker.py",
-    "async_worker.py": "tests/admin/test_async_worker.py",
-    "async_producer.py": "tests/admin/test_async_worker.py",
+    "async_worker.py": "tests/client/test_async_worker.py",
+    "async_producer.py": "tests/client/test_async_worker.py",
     "README.md": "tests/manual/test_programs.py",
     "docs/start/python.md": "tests/trials/programs/test_python.py",
     "docs/start/compose.md": "tests/trials/compose/test_life.py",

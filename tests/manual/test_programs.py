@@ -28,7 +28,7 @@ RUN_ELSEWHERE = {"signature.py"}
 
 def test_every_program_has_a_name_and_a_test():
     tests = (
-        "tests/admin/test_async_worker.py",
+        "tests/client/test_async_worker.py",
         "tests/end_to_end/test_django_worker.py",
         "tests/manual/test_programs.py",
         "tests/trials/programs/test_python.py",

@@ -5,7 +5,7 @@ from tests.mutants.mistakes import Mutant
 STORE = "nefia/state/kv.py"
 TESTS = "tests/state/test_kv.py"
 SLOT_TESTS = "tests/state/test_slots.py"
-CLIENT_TESTS = "tests/admin/test_store_client.py"
+CLIENT_TESTS = "tests/client/test_store_client.py"
 NUMBER = 31
 
 
@@ -70,7 +70,7 @@ KV_MUTANTS = (
     ),
     _mutant(
         "a slot goes on after an unknown attempt, so its id is forgotten too early",
-        "nefia/admin/attempts.py",
+        "nefia/client/attempts.py",
         "_leaves_slot_usable(error) and not self._may_have_happened:",
         "_leaves_slot_usable(error):",
         f"{CLIENT_TESTS}::test_an_unknown_outcome_retires_the_slot_even_if_a_retry_succeeds",
@@ -78,7 +78,7 @@ KV_MUTANTS = (
     ),
     _mutant(
         "a child that was forked without Python's hooks keeps its parent's slot",
-        "nefia/admin/attempts.py",
+        "nefia/client/attempts.py",
         "while slot.pid != pid:",
         "while False:",
         f"{CLIENT_TESTS}::test_a_fork_without_hooks_retires_the_slots",
@@ -86,7 +86,7 @@ KV_MUTANTS = (
     ),
     _mutant(
         "the term 0 of a leftover's command is no term",
-        "nefia/admin/kv_client.py",
+        "nefia/client/kv_client.py",
         "    return int(text)\n",
         "    return int(text) or None\n",
         "tests/cli/test_cli_kv.py::test_a_write_carries_its_term",

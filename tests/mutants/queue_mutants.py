@@ -11,14 +11,14 @@ TASKS = "nefia/state/queue/tasks.py"
 FINISHED = "nefia/state/queue/finished.py"
 EVICTION = "tests/state/test_eviction.py"
 PROMISES = "tests/state/test_promises.py"
-HELD = "nefia/admin/held_tasks.py"
-COURIER = "nefia/admin/courier.py"
+HELD = "nefia/client/held_tasks.py"
+COURIER = "nefia/client/courier.py"
 STATE_TESTS = "tests/state/test_exchange.py"
-HELD_TESTS = "tests/admin/test_held_tasks.py"
+HELD_TESTS = "tests/client/test_held_tasks.py"
 SCHEDULER = "nefia/node/schedules.py"
 SCHEDULES = "nefia/state/cluster/schedules.py"
 SCHEDULE_TESTS = "tests/node/test_schedule_rule.py"
-AHEAD_TESTS = "tests/admin/test_claiming_ahead.py"
+AHEAD_TESTS = "tests/client/test_claiming_ahead.py"
 
 
 def _mutant(name: str, file: str, old: str, new: str, tests: tuple[str, ...]) -> Mutant:
@@ -54,10 +54,10 @@ ROOM_MUTANTS = (
     ),
     _room(
         "a batch ignores its size",
-        "nefia/admin/pushing.py",
+        "nefia/client/pushing.py",
         ' + len(f"{task.queue}{task.host}{task.key}")',
         "",
-        "tests/admin/test_push_many.py::test_a_batch_ends_at_its_size",
+        "tests/client/test_push_many.py::test_a_batch_ends_at_its_size",
     ),
     _room(
         "a result goes as soon as a task without one",
@@ -243,7 +243,7 @@ QUEUE_MUTANTS = (
     ),
     _ahead(
         "over ssh",
-        "nefia/cli/tasks/work.py",
+        "nefia/cli/queue/work.py",
         'claim_ahead=not options["is_ssh"]',
         "claim_ahead=True",
         f"{AHEAD_TESTS}::test_queue_work_claims_ahead_unless_it_uses_ssh",

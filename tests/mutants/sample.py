@@ -63,12 +63,12 @@ TARGETS = {
     "nefia/state/cluster/conditions.py": "tests/node/",
     # The command worker. Its runner and keeper in base/ are left out: a mutant of theirs could
     # send SIGKILL to any process group of the machine.
-    "nefia/admin/worker.py": "tests/admin/",
-    "nefia/cli/tasks/pool.py": "tests/cli/",
-    "nefia/cli/tasks/remote.py": "tests/cli/",
-    "nefia/cli/tasks/result.py": "tests/cli/",
-    "nefia/cli/tasks/task_command.py": "tests/cli/",
-    "nefia/cli/tasks/work.py": "tests/cli/",
+    "nefia/client/worker.py": "tests/client/",
+    "nefia/cli/queue/pool.py": "tests/cli/",
+    "nefia/cli/queue/remote.py": "tests/cli/",
+    "nefia/cli/queue/result.py": "tests/cli/",
+    "nefia/cli/queue/task_command.py": "tests/cli/",
+    "nefia/cli/queue/work.py": "tests/cli/",
 }
 """The files that are mutated without `--since`, each with the directory of its nearest tests."""
 FURTHER_TESTS = ("alerts", "daemon", "portal", "releases", "services", "simulation")

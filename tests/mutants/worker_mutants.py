@@ -2,8 +2,8 @@
 
 from tests.mutants.mistakes import Mutant
 
-WORKER = "nefia/admin/worker.py"
-COMMAND = "nefia/cli/tasks/task_command.py"
+WORKER = "nefia/client/worker.py"
+COMMAND = "nefia/cli/queue/task_command.py"
 RUNNER = "nefia/base/command_runner.py"
 ATTEMPT_TESTS = "tests/base/test_attempts.py"
 JOB_TESTS = "tests/node/test_node_running_job.py"
@@ -25,14 +25,14 @@ WORKER_MUTANTS = (
         WORKER,
         "if mistake := deferred_work(result):",
         "if False:",
-        "tests/admin/test_worker.py::test_work_that_a_wrapper_has_deferred_is_not_acknowledged",
+        "tests/client/test_worker.py::test_work_that_a_wrapper_has_deferred_is_not_acknowledged",
     ),
     _mutant(
         "work is acknowledged after its time limit",
-        "nefia/admin/held_tasks.py",
+        "nefia/client/held_tasks.py",
         "if now >= held.lease._time_limit_at:",
         "if False:",
-        "tests/admin/test_held_tasks.py"
+        "tests/client/test_held_tasks.py"
         "::test_a_result_after_the_time_limit_fails_even_if_no_thread_has_noticed",
     ),
     _mutant(
@@ -40,7 +40,7 @@ WORKER_MUTANTS = (
         WORKER,
         " sigterm_deferred(self.stop),",
         "",
-        "tests/admin/test_worker.py::TestSigterm"
+        "tests/client/test_worker.py::TestSigterm"
         "::test_the_task_is_finished_and_the_signal_then_ends_even_a_loop",
     ),
     _mutant(
@@ -186,7 +186,7 @@ WORKER_MUTANTS = (
     ),
     _mutant(
         "a host gets the command before it has answered",
-        "nefia/cli/tasks/remote.py",
+        "nefia/cli/queue/remote.py",
         "return self.may_have_begun",
         "return True",
         "tests/cli/test_queue_work_ssh.py::test_a_host_that_has_not_answered_never_gets_the_command",

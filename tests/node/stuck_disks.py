@@ -4,7 +4,7 @@ from itertools import combinations
 
 import trio
 
-from nefia.admin.why import degradations
+from nefia.diagnosis.why import degradations
 from tests.node.moving import leaders, run_on
 from tests.node.service_stubs import ServiceCluster
 

@@ -6,8 +6,8 @@ import pytest
 import trio
 from attrs import evolve
 
-from nefia.admin.why import degradations, explain
 from nefia.config import PeerConfig
+from nefia.diagnosis.why import degradations, explain
 from nefia.net.clones import WARNING_SECONDS
 from nefia.node.node import Node, open_node
 from tests.node.cluster import SETTINGS, Cluster, PausableClock

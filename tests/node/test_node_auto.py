@@ -4,12 +4,12 @@ import pytest
 import trio
 from attrs import evolve
 
-from nefia.admin.why import explain
 from nefia.base.errors import GuardLost
 from nefia.config.schema.services import HookConfig
+from nefia.diagnosis.why import explain
 from nefia.raft.effects import Role
 from nefia.state.cluster.events import shown
-from tests.admin.statuses import received
+from tests.diagnosis.statuses import received
 from tests.node.configurations import A, B, C, D
 from tests.node.moving import break_on, known, leaders, run_on, stub
 from tests.node.service_stubs import ServiceCluster

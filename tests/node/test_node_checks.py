@@ -3,13 +3,13 @@
 import pytest
 import trio
 
-from nefia.admin.why import degradations
 from nefia.config.schema.services import HookConfig
+from nefia.diagnosis.why import degradations
 from nefia.node.placement.member_health import HealthReport
 from nefia.state.cluster.placement import STRIKES, Strikes, text_of
 from nefia.state.codec import Codec
 from nefia.state.commands import Remember
-from tests.admin.statuses import received
+from tests.diagnosis.statuses import received
 from tests.node.moving import NODES, fail, known, leaders, run_on
 from tests.node.service_stubs import NEEDS_LINK, ServiceCluster
 

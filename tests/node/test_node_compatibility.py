@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from nefia.admin import MAX_LINE_BYTES
-from nefia.admin.parameters import MAX_CONTAINERS
 from nefia.admin.parser import parse_request
+from nefia.api.parameters import MAX_CONTAINERS
+from nefia.api.sockets import MAX_LINE_BYTES
 from nefia.base.errors import NotLeader
 
 pytestmark = pytest.mark.release

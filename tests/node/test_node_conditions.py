@@ -7,7 +7,6 @@ import pytest
 import trio
 from attrs import evolve
 
-from nefia.admin.why import degradations
 from nefia.api.history import ConditionBegan, ConditionEnded, ServiceRuns
 from nefia.api.public import public
 from nefia.api.remarks import Remark
@@ -17,6 +16,7 @@ from nefia.api.remarks.faults import NodeUnfit, ServiceDown
 from nefia.api.remarks.fencing import FencingFailed
 from nefia.api.remarks.rechecks import RecheckOverdue
 from nefia.api.remarks.tasks import TasksDead
+from nefia.diagnosis.why import degradations
 from nefia.node.conditions import recorder
 from nefia.node.conditions.present import fitted, located
 from nefia.services.reactor.cluster_events import event_of, is_news

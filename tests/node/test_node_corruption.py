@@ -3,10 +3,10 @@
 import pytest
 import trio
 
-from nefia.admin.why import explain
 from nefia.base.errors import DataDamaged, NoLeader
+from nefia.diagnosis.why import explain
 from nefia.raft.entries import HardState
-from tests.admin.statuses import received
+from tests.diagnosis.statuses import received
 from tests.node.cluster import Cluster, Process
 from tests.node.snapshots import BY_HAND, fill, tasks, with_snapshots
 

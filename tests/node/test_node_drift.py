@@ -3,10 +3,10 @@
 import pytest
 import trio
 
-from nefia.admin.why import degradations
 from nefia.api.remarks.causes import DaemonStopping
 from nefia.base.errors import CannotServe
-from tests.admin.statuses import received
+from nefia.diagnosis.why import degradations
+from tests.diagnosis.statuses import received
 from tests.node.configurations import configure
 from tests.node.moving import run_on
 from tests.node.service_stubs import ServiceCluster

@@ -4,8 +4,8 @@ import pytest
 import trio
 from attrs import evolve
 
-from nefia.admin.why import degradations, explain
 from nefia.base.errors import NoLeader
+from nefia.diagnosis.why import degradations, explain
 from nefia.node.monitors.lease_monitor import (
     ONE_PAUSE_SECONDS,
     WARN_AFTER,

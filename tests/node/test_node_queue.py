@@ -8,9 +8,9 @@ import pytest
 import trio
 from attrs import evolve
 
-from nefia.admin.parameters import json_bytes
 from nefia.admin.parser import parse_request
 from nefia.admin.protocol import AdminRequest
+from nefia.api.parameters import json_bytes
 from nefia.api.watch import MissedEvent
 from nefia.base.errors import NefiaError, ShuttingDown
 from nefia.node import watchers

@@ -6,7 +6,6 @@ import pytest
 import trio
 from attrs import evolve
 
-from nefia.admin.why import degradations, explain
 from nefia.base.errors import (
     ChangeInProgress,
     DataDamaged,
@@ -15,13 +14,14 @@ from nefia.base.errors import (
     OutOfResources,
     Overloaded,
 )
+from nefia.diagnosis.why import degradations, explain
 from nefia.node.settings import SnapshotSettings
 from nefia.node.snapshot.repair import MIN_UPTIME_SECONDS, POLL_SECONDS, SnapshotRepair
 from nefia.raft.effects import Write
 from nefia.raft.entries import Entry
 from nefia.state.codec import RECORDS
 from nefia.state.restore import encode_step
-from tests.admin.statuses import received
+from tests.diagnosis.statuses import received
 from tests.node.cluster import Cluster
 from tests.node.snapshots import fill, held, tasks, with_snapshots
 from tests.simulation.copies import failing_allocations

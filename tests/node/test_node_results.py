@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from nefia.admin.why import explain
+from nefia.diagnosis.why import explain
 from nefia.state.cluster import placement
 from tests.node.lapses import formed
 from tests.node.moving import break_on, leaders

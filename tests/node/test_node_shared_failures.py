@@ -3,8 +3,8 @@
 import pytest
 import trio
 
-from nefia.admin.why import explain
 from nefia.config.schema.services import HookConfig
+from nefia.diagnosis.why import explain
 from nefia.state.cluster.placement import STRIKES, Strikes, text_of
 from nefia.state.commands import Remember
 from tests.node.moving import NODES, fail, leaders, run_on

@@ -3,10 +3,10 @@
 import pytest
 import trio
 
-from nefia.admin.why import degradations
 from nefia.api import history
 from nefia.api.remarks.crashes import ServiceKeepsFailing
 from nefia.api.remarks.tasks import JobFailed, JobNotRun, QueueNotServed
+from nefia.diagnosis.why import degradations
 from nefia.node.monitors import crash_loops, scheduled_jobs, unserved_queues
 from tests.node.cluster import Cluster
 from tests.node.conditions import told

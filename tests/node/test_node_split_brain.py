@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from nefia.admin.why import degradations
+from nefia.diagnosis.why import degradations
 from nefia.node.cluster.split_brain import ASK_SECONDS
 from tests.node.cluster import Cluster
 from tests.node.recovering import recover_alone

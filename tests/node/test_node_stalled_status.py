@@ -4,11 +4,11 @@ import pytest
 import trio
 from attrs import evolve
 
-from nefia.admin.why import degradations, explain
 from nefia.base.errors import WouldLoseQuorum
+from nefia.diagnosis.why import degradations, explain
 from nefia.node.monitors.standbys import CHECK_SECONDS, LASTING_SECONDS
 from nefia.node.placement.findings import Findings
-from tests.admin.statuses import received
+from tests.diagnosis.statuses import received
 from tests.node.cluster import SETTINGS, Cluster
 
 pytestmark = pytest.mark.release

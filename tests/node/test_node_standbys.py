@@ -7,10 +7,10 @@ import pytest
 import trio
 
 from nefia.admin.actions.cluster import recorded_conditions
-from nefia.admin.why import degradations, explain
 from nefia.api.remarks.causes import GaveUpOnService
 from nefia.api.remarks.node import NoStandbyReady
 from nefia.config.schema.services import AddressConfig, WireguardConfig
+from nefia.diagnosis.why import degradations, explain
 from nefia.node.monitors.standbys import CHECK_SECONDS, LASTING_SECONDS
 from nefia.node.placement.member_health import Attachment
 from nefia.state.cluster.placement import STRIKES, Strikes, text_of

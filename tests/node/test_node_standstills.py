@@ -4,8 +4,8 @@ import pytest
 import trio
 from attrs import evolve
 
-from nefia.admin.why import degradations, explain
 from nefia.base.errors import CannotServe, NefiaError
+from nefia.diagnosis.why import degradations, explain
 from nefia.node.monitors.standbys import CHECK_SECONDS
 from nefia.node.monitors.standstills import SNAPSHOT_SECONDS, STANDSTILL_SECONDS
 from tests.node.standbys import LONG, NO_STANDBY, form

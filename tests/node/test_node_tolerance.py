@@ -5,7 +5,7 @@ from random import Random
 import pytest
 import trio
 
-from nefia.admin.why import degradations, explain
+from nefia.diagnosis.why import degradations, explain
 from nefia.node.monitors import standbys
 from nefia.node.monitors.takeover import Takeover
 from tests.node.standbys import form, said

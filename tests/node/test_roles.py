@@ -5,10 +5,10 @@ from random import Random
 import pytest
 import trio
 
-from nefia.admin.why import degradations, explanation
 from nefia.alerts.news import is_alerting
 from nefia.base.errors import CannotServe
 from nefia.config.schema.services import HookConfig
+from nefia.diagnosis.why import degradations, explanation
 from tests.node.service_stubs import NEEDS_LINK, ServiceCluster
 from tests.tiers import mostly_for_release
 

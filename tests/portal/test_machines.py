@@ -16,8 +16,8 @@ from nefia.hub.actions import machines
 from nefia.node.cluster import followers
 from nefia.node.settings import FileDigest
 from nefia.state.records import Event
-from tests.admin.statuses import WARNING
 from tests.alerts.simulated import MAIL, Phone
+from tests.diagnosis.statuses import WARNING
 from tests.hub.actions.office import PORTAL, refused
 from tests.portal.web import *  # noqa: F403
 

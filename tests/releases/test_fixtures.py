@@ -6,10 +6,10 @@ from hashlib import sha256
 import msgspec
 import pytest
 
-from nefia.migrations import lost_defaults
 from nefia.state import codec
 from nefia.state.commands import Change
 from nefia.state.machine import Machine
+from nefia.state.migrations import lost_defaults
 from nefia.state.records import ClaimMapping, Session, Task
 from nefia.state.restore import steps
 from nefia.state.tunnels import rule

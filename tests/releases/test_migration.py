@@ -12,10 +12,10 @@ from random import Random
 import pytest
 
 from nefia.base import errors
-from nefia.migrations.log_format3 import journal
-from nefia.migrations.log_format3.migration import migrate_if_needed
 from nefia.storage import files
 from nefia.storage.file_store import open_store
+from nefia.storage.migrations import journal
+from nefia.storage.migrations.migration import migrate_if_needed
 from tests.releases import data
 from tests.releases.crashing import crash_at
 from tests.storage.syncs import Syncs
@@ -137,7 +137,7 @@ async def refused(directory, kind, message, node=NODE):
 
 
 async def test_without_lmdb_the_error_says_what_to_install(directory, monkeypatch):
-    monkeypatch.delitem(sys.modules, "nefia.migrations.log_format3.database", raising=False)
+    monkeypatch.delitem(sys.modules, "nefia.storage.migrations.database", raising=False)
     monkeypatch.setitem(sys.modules, "lmdb", None)
     error = await refused(directory, errors.OldFormat, "needs the Python package lmdb")
     assert "pip install 'nefia[lmdb]'" in error.hint

@@ -19,9 +19,10 @@ TASKS = 40
 WORKER = """
 import sys, nefia
 client = nefia.Client(sys.argv[1])
+AttemptFailed = sys.modules[nefia.Worker.__module__].AttemptFailed
 def do(task, lease):
     if task.payload == 0 and task.attempt == 1:
-        raise nefia.admin.worker.AttemptFailed("not yet", retry_after=0)
+        raise AttemptFailed("not yet", retry_after=0)
     return client.task(task.id).payload
 nefia.Worker(client, sys.argv[2], do).run()
 """

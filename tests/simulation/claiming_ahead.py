@@ -14,11 +14,11 @@ import msgspec
 import trio
 from attrs import evolve
 
-from nefia.admin.held_tasks import Held, HeldTasks, Lease
-from nefia.admin.reports import Outcome
 from nefia.api.queue import Task
 from nefia.api.values import to_plain
 from nefia.base.errors import NefiaError
+from nefia.client.held_tasks import Held, HeldTasks, Lease
+from nefia.client.reports import Outcome
 from nefia.state.records import TaskState
 from tests.node.connections import Connection
 from tests.simulation import daemon_simulator

@@ -16,7 +16,7 @@ from random import Random
 import trio
 from attrs import evolve
 
-from nefia.admin.why import explain
+from nefia.diagnosis.why import explain
 from nefia.node.settings import SnapshotSettings
 from tests.node.simulated import run_simulated
 from tests.simulation.checkers import require

@@ -12,7 +12,7 @@ from typing import Any
 import trio
 
 from nefia.admin.actions.table import ACTIONS
-from nefia.admin.parameters import parameters_of, wire_type
+from nefia.api.parameters import parameters_of, wire_type
 from nefia.state.restore import encode_step
 from tests.fuzz.states import TEXTS
 from tests.simulation.checkers import require

@@ -17,10 +17,10 @@ from random import Random
 import trio
 from attrs import evolve
 
-from nefia.admin.attempts import IdleSlots, SlotAttempts
 from nefia.api.kv import KvDelete, KvPut
 from nefia.base.errors import NefiaError, OutcomeUnknown
 from nefia.base.feature_levels import OLDEST_LEVEL
+from nefia.client.attempts import IdleSlots, SlotAttempts
 from tests.simulation import daemon_simulator
 from tests.simulation.checkers import require
 from tests.simulation.daemon_clients import (

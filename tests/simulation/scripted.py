@@ -9,8 +9,8 @@ import pytest
 import trio
 from attrs import evolve
 
-from nefia.admin.why import explain
 from nefia.api.status import Status
+from nefia.diagnosis.why import explain
 from nefia.provisioning.certificates import STEADY_TICKS
 from nefia.tls import own_ca
 from nefia.tls.certificates import NODE_LIFETIME, Description, make_node

@@ -80,9 +80,9 @@ class Shell:
         """Give commands the simulated time and sockets."""
         world, joined = self._world, JoinedFiles.of
         replaced = blocking.clocks(lambda: world.utc().timestamp()) | {
-            "nefia.cli.rotate_ca.datetime": world.datetime,
+            "nefia.cli.cert.rotation.datetime": world.datetime,
             "nefia.cli.config.os": SimpleNamespace(**vars(os) | {"geteuid": lambda: 0}),
-            "nefia.admin.client.connect": partial(_AdminSocket, world),
+            "nefia.client.admin_client.connect": partial(_AdminSocket, world),
             "nefia.cli.cluster.join_client._connect": lambda address: blocking.connect_to_join(
                 partial(world.network.connect, NODE.get()), address
             ),

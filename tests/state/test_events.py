@@ -7,10 +7,10 @@ from nefia.api import history as h
 from nefia.api.remarks import causes as c
 from nefia.base.errors import TooLarge
 from nefia.base.feature_levels import CODED_LEVEL
-from nefia.migrations.sentences import read_cause
 from nefia.state.cluster.events import encode_detail, shown, what_happened
 from nefia.state.commands import RecordEvent
 from nefia.state.limits import MAX_CODED_CHARACTERS, MAX_DETAIL_CHARACTERS
+from nefia.state.migrations.sentences import read_cause
 from nefia.state.records import Event
 
 MIB, GIB = 2**20, 2**30

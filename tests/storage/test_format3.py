@@ -1,4 +1,4 @@
-"""The files of the first release, built here by the description in `nefia.migrations.log_format3`.
+"""The files of the first release, built here by the description in `nefia.storage.migrations`.
 
 Each flaw in them is refused by name. tests/releases migrates files that the release has written.
 """
@@ -14,10 +14,10 @@ import pytest
 from structlog.testing import capture_logs
 
 from nefia.base.errors import DataDamaged, OldFormat, OtherNode, Undecodable
-from nefia.migrations.log_format3 import database, journal, migration
 from nefia.raft.entries import Entry, HardState, SnapshotMeta
 from nefia.state import codec
 from nefia.storage.interface import Identity
+from nefia.storage.migrations import database, journal, migration
 from tests.storage.logs import loaded
 from tests.storage.refusals import fails_with
 from tests.storage.sample_snapshots import MEMBERS

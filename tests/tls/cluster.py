@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from nefia.base.errors import NefiaError
-from nefia.cli import rotate_ca
+from nefia.cli.cert import rotation
 from nefia.cli.framework import Setup
 from nefia.config import load
 from nefia.daemon import daemon as daemon_module
@@ -107,7 +107,7 @@ class Member:
         return result_of(await self.daemon.answer(json.dumps({"action": action} | params).encode()))
 
     async def rotate_ca(self, confirmed, *without, dry_run=False):
-        run = partial(rotate_ca.rotate_ca, self.setup, confirmed, without, dry_run=dry_run)
+        run = partial(rotation.rotate_ca, self.setup, confirmed, without, dry_run=dry_run)
         await run_blocking(run)
 
     @property

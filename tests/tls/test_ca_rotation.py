@@ -8,7 +8,6 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
-from nefia.admin.why import explain
 from nefia.api.certificates import Progress, Report, SurveyedMember
 from nefia.api.remarks.daemon import RotationUnconfirmed
 from nefia.base.errors import (
@@ -19,7 +18,8 @@ from nefia.base.errors import (
     Permission,
     TLSFailed,
 )
-from nefia.cli import rotate_ca
+from nefia.cli.cert import rotation as command
+from nefia.diagnosis.why import explain
 from nefia.provisioning.rotation import Rotation
 from nefia.tls import operator_key, own_ca
 from nefia.tls.ca_rotation import RETIRED_CA_KEY, RotationPlan, Step, progress_of
@@ -144,7 +144,7 @@ def test_a_certificate_from_another_ca_is_never_touched(tmp_path):
     assert plan.next_step("a", progress_of(loaded)) is None
     report = Report(own_ca.pem_of(loaded.certificate).decode(), Progress([], ""), "", "", "", [])
     with pytest.raises(Exception, match="not from nefia's own CA"):
-        rotate_ca._candidate(SurveyedMember("a", "", True, "", 0, report, None), loaded.cas, "")
+        command._candidate(SurveyedMember("a", "", True, "", 0, report, None), loaded.cas, "")
 
 
 def test_a_plan_of_a_later_format_is_refused():
@@ -210,7 +210,7 @@ async def test_the_rotation_finishes_when_the_leader_is_killed_at_a_step(step, m
             await take(plan, next_step)
 
         rotation.take = take_until_killed
-        monkeypatch.setattr(rotate_ca, "_wait", lambda *_: None)
+        monkeypatch.setattr(command, "_wait", lambda *_: None)
         await follower.rotate_ca([member.key for member in cluster.members])
         await reached.wait()
         if step is Step.SWITCH:
@@ -273,7 +273,7 @@ async def test_a_disk_error_in_a_step_is_reported_and_retried(monkeypatch):
 
     async with tls_cluster() as cluster:
         first = cluster.members[0]
-        monkeypatch.setattr(rotate_ca, "_wait", lambda *_: None)
+        monkeypatch.setattr(command, "_wait", lambda *_: None)
         with monkeypatch.context() as patch:
             patch.setattr(RotationPlan, "take", fail)
             await first.rotate_ca([member.key for member in cluster.members])
@@ -287,7 +287,7 @@ async def test_the_status_mentions_a_rotation_before_a_silent_member_has_timed_o
 
     async with tls_cluster() as cluster:
         first, second, _ = cluster.members
-        monkeypatch.setattr(rotate_ca, "_wait", lambda *_: None)
+        monkeypatch.setattr(command, "_wait", lambda *_: None)
         second.daemon._provisioner.certificates._rotation.take = never
         await first.rotate_ca([member.key for member in cluster.members])
         await soon(lambda: second.daemon._provisioner.statements.accepted("ca"))

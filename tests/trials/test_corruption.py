@@ -9,16 +9,16 @@ from random import Random
 
 import pytest
 
-from nefia.admin.client import AdminClient
-from nefia.admin.why import explain
 from nefia.base.errors import NefiaError
+from nefia.client.admin_client import AdminClient
+from nefia.diagnosis.why import explain
 from nefia.raft.entries import Amnesia
 from nefia.storage.snapshot import backup
 from nefia.storage.wal.format import BLOCK_BYTES
 from nefia.storage.wal.log_files import LogFiles
 from nefia.storage.wal.reader import replay_set_aside
 from nefia.storage.wal.stable_store import read_identity
-from tests.admin.statuses import received
+from tests.diagnosis.statuses import received
 from tests.lab import faults
 from tests.lab.cluster import Cluster, all_tasks, new_cluster
 from tests.lab.corruption import assert_all_have, flip_bit, log_of, snapshots_of, zero_sector

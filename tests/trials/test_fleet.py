@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from nefia.cli.tasks.result import OUTCOME_UNKNOWN
+from nefia.cli.queue.result import OUTCOME_UNKNOWN
 from tests.lab import faults
 from tests.lab.machines.nspawn import NspawnMachine
 from tests.lab.site import Site

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from nefia.admin.client import connect
 from nefia.base.errors import NefiaError, Overloaded
+from nefia.client.admin_client import connect
 from tests.lab import faults
 from tests.lab.cluster import all_tasks, new_cluster
 from tests.lab.crashes import killed

@@ -17,7 +17,7 @@ from textwrap import indent
 import pytest
 
 from nefia.provisioning.ca_holder import PATIENCE_SECONDS
-from tests.admin.advice import unconditional_steps
+from tests.diagnosis.advice import unconditional_steps
 from tests.lab import faults
 from tests.lab.daemon import PATIENT
 from tests.lab.guided_hub import GuidedHub

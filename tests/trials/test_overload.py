@@ -11,9 +11,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from nefia.admin.client import AdminClient
 from nefia.base.errors import NefiaError
 from nefia.base.text import parse_address
+from nefia.client.admin_client import AdminClient
 from nefia.net.acceptor import MAX_CALL_CONNECTIONS
 from nefia.net.channel import MAX_FRAME_BYTES, FrameKind
 from nefia.net.handshake import CALLS, RAFT, Hello, Welcome, decode, encode

@@ -13,8 +13,8 @@ from itertools import cycle, islice
 
 import pytest
 
-from nefia.admin.client import AdminClient
 from nefia.base.errors import NefiaError
+from nefia.client.admin_client import AdminClient
 from tests.end_to_end.readme_hub import form_readme_hub, processes_of
 from tests.lab import faults
 from tests.lab.machines.base import Machine

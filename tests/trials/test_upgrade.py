@@ -17,9 +17,9 @@ from nefia.base.build import build_id
 from nefia.base.errors import EXIT_CODES
 from nefia.base.feature_levels import OLDEST_LEVEL
 from nefia.guard import ipc
-from nefia.migrations.log_format3.migration import migrate_if_needed
 from nefia.state.codec import FEATURES
 from nefia.storage.file_store import open_store
+from nefia.storage.migrations.migration import migrate_if_needed
 from nefia.storage.snapshot.backup import newest_in
 from tests.lab import faults
 from tests.lab.cluster import new_cluster

@@ -8,11 +8,11 @@ import trio
 from msgspec import Raw
 from msgspec.structs import asdict
 
-from nefia.admin.parameters import json_bytes
 from nefia.admin.protocol import AdminRequest
 from nefia.admin.views import Views
 from nefia.api.action import Read, Request
 from nefia.api.losses import Loss, require_accepted
+from nefia.api.parameters import json_bytes
 from nefia.base.caller import caller_key, describe_caller
 from nefia.base.errors import DataDamaged
 from nefia.base.fairness import turn

@@ -14,19 +14,19 @@ from typing import Any, TypeAlias
 
 import trio
 
-from nefia.admin import MAX_LINE_BYTES
 from nefia.admin.actions.action import Action, performs, proposes
 from nefia.admin.actions.context import Context, to_forward
 from nefia.admin.actions.requeue import with_delivery
-from nefia.admin.attempts import is_temporary, pauses
-from nefia.admin.parameters import json_bytes
 from nefia.admin.protocol import AdminRequest, JsonObject, Requeue
 from nefia.admin.views import Views
 from nefia.api import queue as api
 from nefia.api.action import Done
+from nefia.api.parameters import json_bytes
+from nefia.api.sockets import MAX_LINE_BYTES
 from nefia.base.errors import NoLeader, NotLeader, OutcomeUnknown, Overloaded
 from nefia.base.fairness import YieldBudget
 from nefia.base.feature_levels import TRIALS_LEVEL
+from nefia.client.attempts import is_temporary, pauses
 from nefia.state import footprint
 from nefia.state.commands import (
     AckTask,

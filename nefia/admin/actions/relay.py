@@ -10,11 +10,9 @@ from functools import partial
 from msgspec import Raw
 from msgspec.structs import replace
 
-from nefia.admin import MAX_LINE_BYTES
 from nefia.admin.actions.queue import QueueActions
 from nefia.admin.actions.requeue import with_delivery
 from nefia.admin.actions.table import ACTIONS
-from nefia.admin.parameters import json_bytes
 from nefia.admin.parser import parse_request
 from nefia.admin.protocol import (
     REQUEST_ID_BYTES,
@@ -28,7 +26,9 @@ from nefia.admin.protocol import (
 )
 from nefia.admin.server import CLAIMS, is_one_command
 from nefia.api.kv import KvDelete, KvPut
+from nefia.api.parameters import json_bytes
 from nefia.api.queue import QueuePush
+from nefia.api.sockets import MAX_LINE_BYTES
 from nefia.base.caller import set_caller
 from nefia.base.errors import NefiaError, NotLeader, Permission
 from nefia.net.call import Reply

@@ -20,8 +20,8 @@ import structlog
 import trio
 from msgspec.structs import replace
 
-from nefia.admin.parameters import json_bytes
 from nefia.admin.protocol import REQUEST_ID_BYTES, AdminRequest, AnswerLine
+from nefia.api.parameters import json_bytes
 
 DELIVERY_BYTES = 8
 """The random bytes in the name of a delivery."""

@@ -21,11 +21,10 @@ import click
 from attrs import evolve, frozen
 from msgspec import Struct
 
-from nefia.admin import MAX_LINE_BYTES
-from nefia.admin.client import DEFAULT_TIMEOUT_SECONDS, AdminClient, connect
 from nefia.admin.protocol import LineBuffer
 from nefia.api.cluster import GetMembers
 from nefia.api.members import Member
+from nefia.api.sockets import MAX_LINE_BYTES
 from nefia.base.errors import EXIT_INTERRUPTED, InvalidArgument, NefiaError, TooLarge
 from nefia.base.text import format_size
 from nefia.cli.bench.load import Load, LoadPlan, percentile
@@ -35,6 +34,7 @@ from nefia.cli.options import duration, forward_option, timeout_option
 from nefia.cli.output import note, show_data, show_fields
 from nefia.cli.processes import cpu_seconds, listeners_at, server_of
 from nefia.cli.trial_tasks import DELAY, note_leftovers, remove
+from nefia.client.admin_client import DEFAULT_TIMEOUT_SECONDS, AdminClient, connect
 
 DEFAULT_QUEUE = "nefia-bench"
 DEFAULT_COUNT = 10_000

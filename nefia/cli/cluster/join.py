@@ -55,13 +55,13 @@ from nefia.tls.keystore import (
 )
 lazy from nefia.cli.feature_parts import command_parts
 lazy from nefia.config import ClusterConfig, Config, find_config, place_of_config, resolve_state_dir
+lazy from nefia.config.migrations import carried_over
 lazy from nefia.config.parsing.writer import has_only_comments, with_cluster, with_section
 lazy from nefia.config.push.bodies import removing
 lazy from nefia.config.schema.top_level import tls_files
 lazy from nefia.config.service_files import File
 lazy from nefia.config.validation.root_only import why_not_root_only
 lazy from nefia.daemon.runtime import make_state_dir
-lazy from nefia.migrations import carried_over
 lazy from nefia.provisioning.join_answer import JoinAnswer
 lazy from nefia.provisioning.join_files import JoinedFiles, differs
 lazy from nefia.services import machine_faults

@@ -7,8 +7,6 @@ from typing import Any
 import click
 from msgspec.structs import asdict, astuple, replace
 
-from nefia.admin.attempts import BETWEEN_LEADERS
-from nefia.admin.client import Answer
 from nefia.api.action import MemberChange
 from nefia.api.cluster import AddPeer, GetMembers, GetStatus, RemovePeer
 from nefia.api.members import MembershipChanged, PeerRemoved
@@ -26,6 +24,8 @@ from nefia.cli.options import (
     yes_option,
 )
 from nefia.cli.output import Spinner, joined, label_of, line, note, show, show_data, show_table
+from nefia.client.admin_client import Answer
+from nefia.client.attempts import BETWEEN_LEADERS
 
 member_id = argument_or_option("id", "The member's id.", key="node_id", complete=node_ids)
 reason_option = click.option(

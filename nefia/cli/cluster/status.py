@@ -7,8 +7,6 @@ from typing import Any
 
 import click
 
-from nefia.admin.brief import POINTER, brief, has_news
-from nefia.admin.verdict import Verdict, ask_verdict
 from nefia.api.cluster import GetHistory, GetMembers, GetStatus
 from nefia.api.conditions import Condition
 from nefia.api.status import Status
@@ -34,6 +32,8 @@ from nefia.cli.output import (
     with_code,
 )
 from nefia.cli.silence import telling_of_silence
+from nefia.diagnosis.brief import POINTER, brief, has_news
+from nefia.diagnosis.verdict import Verdict, ask_verdict
 
 STATUS_LABEL_WIDTH = 12
 MEMBER_WIDTHS = (8, 17, 10)

@@ -10,9 +10,9 @@ from typing import Any
 
 from attrs import define, field
 
-from nefia.admin import SOCKET_NAME
 from nefia.api.cluster import GetStatus
 from nefia.api.queue import QueueStats
+from nefia.api.sockets import SOCKET_NAME
 from nefia.api.status import Status
 from nefia.base.errors import AddressUnavailable, NefiaError, OutcomeUnknown
 from nefia.base.linux import pidfd_open

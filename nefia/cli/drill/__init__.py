@@ -6,7 +6,6 @@ evaluates the evidence without any I/O.
 
 import click
 
-from nefia.admin.client import connect
 from nefia.base.errors import EXIT_FAILED, DrillRefused, InvalidArgument
 from nefia.cli.confirmation import confirm
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
@@ -14,6 +13,7 @@ from nefia.cli.options import duration, yes_option
 from nefia.cli.output import cell, line, note, show_data, show_fields
 from nefia.cli.processes import server_of
 from nefia.cli.trial_tasks import note_leftovers
+from nefia.client.admin_client import connect
 lazy from nefia.cli.drill.runner import Drill, DrillKind, DrillRunner, prepare
 lazy from nefia.cli.drill.verdict import DrillReport, judge
 lazy from nefia.cli.feature_parts import ClientTest, command_parts

@@ -4,7 +4,6 @@ from typing import Any, get_args
 
 import click
 
-from nefia.admin.client import Answer
 from nefia.api.hub import assignments
 from nefia.api.hub import people as api
 from nefia.api.hub.access import described
@@ -31,6 +30,7 @@ from nefia.cli.hub.tunnel.requests import note_obstacles, require_in_effect
 from nefia.cli.options import changing, reading_state, yes_option
 from nefia.cli.output import line, note, show, show_data, show_records, write_data
 from nefia.cli.paging import all_pages
+from nefia.client.admin_client import Answer
 lazy from nefia.config.tunnel import assignment_list
 
 _who = click.argument("who")

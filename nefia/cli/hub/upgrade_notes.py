@@ -57,7 +57,7 @@ def _on_invitations(setup: Setup, service: str) -> list[str]:
 
 
 def _may_end(invitation: Invitation) -> bool:
-    """See `migrations.lost_defaults`. Without a person, a guest is named after the device."""
+    """See `state.migrations.lost_defaults`. Without a person, a guest is named after the device."""
     has_stand_in = invitation.person == Identity.local(invitation.name).id
     has_label = invitation.owner not in (None, invitation.person_name)
     return invitation.group_in_force == LOST or (has_stand_in and has_label)

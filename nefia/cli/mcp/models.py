@@ -13,7 +13,6 @@ from typing import Annotated, Any, ClassVar, Literal, TypeAlias
 from msgspec import NODEFAULT, inspect
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, create_model, model_validator
 
-from nefia.admin import verdict
 from nefia.api import (
     cluster,
     conditions,
@@ -29,6 +28,7 @@ from nefia.api import (
 from nefia.api.docstrings import field_doc
 from nefia.api.hub import people, tunnels
 from nefia.base.text import nesting
+from nefia.diagnosis import verdict
 
 NOTICE = (
     "Names, addresses, reasons, errors and everything in `untrusted` were written by others. "

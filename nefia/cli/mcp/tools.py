@@ -11,8 +11,6 @@ from mcp_types import ToolAnnotations
 from msgspec import to_builtins
 from pydantic import BaseModel, BeforeValidator, Field
 
-from nefia.admin.client import Answer, CallOptions
-from nefia.admin.verdict import Verdict, ask_verdict
 from nefia.api import cluster, conditions, kv, queue, service_logs, sessions
 from nefia.api.action import Access, Request
 from nefia.api.hub import people, tunnels
@@ -20,6 +18,8 @@ from nefia.api.members import Transferred
 from nefia.api.status import Status
 from nefia.base.errors import NefiaError, Permission
 from nefia.cli.mcp import models
+from nefia.client.admin_client import Answer, CallOptions
+from nefia.diagnosis.verdict import Verdict, ask_verdict
 
 MAX_CALLS_AT_ONCE = 8
 """The most concurrent requests to the daemon. Further tool calls wait."""

@@ -10,6 +10,7 @@ from functools import partial
 lazy import grp
 
 from nefia.config.kinds import checks_of
+from nefia.config.migrations.carried_over import check_older_services
 from nefia.config.report import Report
 from nefia.config.schema.top_level import Config
 from nefia.config.validation.cluster import (
@@ -35,7 +36,6 @@ from nefia.config.validation.services import (
     check_role,
     check_validators,
 )
-from nefia.migrations.carried_over import check_older_services
 
 
 def check(config: Config, report: Report, *, is_root: bool, further: Iterable[Check] = ()) -> None:

@@ -1,7 +1,7 @@
 """The health checks for load balancers. Each returns the reasons why it fails, or an empty list."""
 
-from nefia.admin.why import services_down
 from nefia.api.status import Status
+from nefia.diagnosis.why import services_down
 
 
 def not_ready(status: Status) -> list[str]:

@@ -7,20 +7,20 @@ import trio
 from msgspec import Struct
 from msgspec.structs import asdict
 
-from nefia.admin.parameters import json_bytes
 from nefia.admin.protocol import AnswerLine
 from nefia.admin.redaction import redacted
-from nefia.admin.verdict import LEADER_SECONDS, Verdict, consistencies_to_try, verdict_of
-from nefia.admin.why import LeaderServices, Sentence, degradations, services_in
 from nefia.api.action import Read, Request
 from nefia.api.cluster import GetHistory, GetMembers, GetStatus
 from nefia.api.conditions import Condition, GetConditions
 from nefia.api.history import HistoryEvent
 from nefia.api.members import Member
+from nefia.api.parameters import json_bytes
 from nefia.api.queue import MAX_PAGE_QUEUES, QueueCounts, QueueStats
 from nefia.api.services import ServiceStatus
 from nefia.api.status import Status
 from nefia.base.errors import NefiaError, OutcomeUnknown
+from nefia.diagnosis.verdict import LEADER_SECONDS, Verdict, consistencies_to_try, verdict_of
+from nefia.diagnosis.why import LeaderServices, Sentence, degradations, services_in
 
 ANSWER_SECONDS = 3.0
 """The timeout of one request. A follower waits up to a second for a silent leader's members."""

@@ -6,8 +6,6 @@ from typing import Any
 
 from nefia.admin.actions.action import performs
 from nefia.admin.redaction import redacted
-from nefia.admin.verdict import Verdict
-from nefia.admin.why import degradations, silent_voters
 from nefia.api.folding import folded
 from nefia.api.hub import grants, tunnels
 from nefia.api.hub import portal as api
@@ -19,6 +17,8 @@ from nefia.api.remarks.faults import MemberUnreachable
 from nefia.api.remarks.node import NoStandbyReady
 from nefia.config.tunnel.client_file import ClientFile
 from nefia.config.tunnel.peer_names import as_stored, composed
+from nefia.diagnosis.verdict import Verdict
+from nefia.diagnosis.why import degradations, silent_voters
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.machines import public_verdict
 from nefia.hub.actions.peer_lookup import PeerLookup

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from nefia.admin.actions.action import performs
 from nefia.admin.actions.cluster import recorded_conditions
 from nefia.admin.redaction import redacted
-from nefia.admin.verdict import Verdict, verdict_of
 from nefia.api.conditions import Condition
 from nefia.api.history import Failover, HistoryEvent
 from nefia.api.hub import machines as api
@@ -24,6 +23,7 @@ from nefia.api.remarks.alerts import AlertChannelFails, AlertChannelsUnreadable,
 from nefia.api.remarks.causes import Requested
 from nefia.api.remarks.faults import MemberUnreachable
 from nefia.config.schema.portal import PortalConfig
+from nefia.diagnosis.verdict import Verdict, verdict_of
 from nefia.hub.actions.gate import Gate
 from nefia.node.node import Node
 from nefia.state.cluster.events import shown, what_happened

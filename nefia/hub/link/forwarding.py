@@ -14,9 +14,9 @@ from pathlib import Path
 
 import trio
 
+from nefia.config.migrations.former_hooks import NAT_TABLE
 from nefia.config.tunnel.wg_quick import TunnelFile
 from nefia.linux import nftables as nft
-from nefia.migrations.former_hooks import NAT_TABLE
 from nefia.state.tunnels.validation import is_host
 
 SYSCTLS = Path("/proc/sys/net")

@@ -9,7 +9,7 @@ from nefia.api.hub.people import LOST
 from nefia.api.remarks import Remark
 from nefia.api.remarks.access import GroupLost, GroupMissing
 from nefia.hub.peers.lost_keys import is_ended_key
-from nefia.migrations.lost_defaults import default_opens_more
+from nefia.state.migrations.lost_defaults import default_opens_more
 from nefia.state.records import Identity, PeerProfile, TunnelAccess, TunnelPeer
 from nefia.state.tunnels import rule
 

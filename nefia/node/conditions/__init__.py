@@ -13,7 +13,7 @@ Suppose that the disk of node-2 is nearly full. This is the way from there to an
 4. Once it has lasted, the leader's `recorder` writes its beginning into the history. Until the
    history has its end too, it is an `OpenCondition`, which adds its place in the history.
 5. The Reactor and `nefia.alerts` read the history, and tell somebody. A client gets the `Coded`
-   with its node and its remedy as a `Condition`, and `admin.verdict` judges the cluster by those.
+   with its node and its remedy as a `Condition`, and `diagnosis.verdict` judges by those.
 
 A condition can be present and not yet open, or open and no longer present, so an alert compares the
 two.

@@ -20,7 +20,6 @@ from attrs import evolve
 from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
-from nefia.admin.attempts import BETWEEN_LEADERS
 from nefia.api.pushes import ConfigCheck, ConfigPush, ConfigTrials, PushChecked, Pushed, SignedFiles
 from nefia.base.caller import caller_user, describe_caller, set_caller
 from nefia.base.errors import (
@@ -35,6 +34,7 @@ from nefia.base.errors import (
     PeerUnreachable,
 )
 from nefia.base.feature_levels import TRIALS_LEVEL
+from nefia.client.attempts import BETWEEN_LEADERS
 from nefia.config import Config
 from nefia.config.push import uncopied
 from nefia.config.push.bundle import KIND

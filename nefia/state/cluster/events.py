@@ -21,8 +21,8 @@ from nefia.api.history import (
     Undescribed,
 )
 from nefia.base.text import format_instant
-from nefia.migrations.sentences import read_detail, released_detail
 from nefia.state.limits import CODED_PREFIX, MAX_CODED_CHARACTERS, MAX_DETAIL_CHARACTERS
+from nefia.state.migrations.sentences import read_detail, released_detail
 from nefia.state.records import Event
 
 

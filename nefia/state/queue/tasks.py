@@ -46,7 +46,6 @@ from sys import intern
 from msgspec.structs import replace
 
 from nefia.api.queue import lease_expiry
-from nefia.migrations import entries_format3
 from nefia.state import commands, footprint
 from nefia.state.commands import DEFAULT_QUEUE, NewTask
 from nefia.state.limits import (
@@ -61,6 +60,7 @@ from nefia.state.limits import (
     MIN_LEASES,
     effort,
 )
+from nefia.state.migrations import entries_format3
 from nefia.state.queue import keys
 from nefia.state.queue.dead import DeadTasks, exit_code_of
 from nefia.state.queue.failed import FailedTasks, cut

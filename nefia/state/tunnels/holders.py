@@ -15,7 +15,6 @@ from msgspec.structs import replace
 
 from nefia.base.errors import Conflict, InvalidArgument, TooLarge
 from nefia.base.text import listed
-from nefia.migrations.lost_defaults import keeping_from_default
 from nefia.state.commands import (
     AddDeviceOfPerson,
     AddGrant,
@@ -24,6 +23,7 @@ from nefia.state.commands import (
     ChangePerson,
     GiveDevice,
 )
+from nefia.state.migrations.lost_defaults import keeping_from_default
 from nefia.state.records import (
     Denial,
     GrantKind,

@@ -13,8 +13,8 @@ A guest moves when one human has two entries. Their former entry is forgotten.
 from msgspec.structs import replace
 
 from nefia.base.text import listed
-from nefia.migrations.lost_defaults import keeping_from_default
 from nefia.state.commands import ChangePerson, MovePerson
+from nefia.state.migrations.lost_defaults import keeping_from_default
 from nefia.state.records import (
     MAX_FORMER_NAMES,
     Denial,

@@ -6,13 +6,13 @@ Even a deleted person keeps a record, since a sign-in could otherwise bring back
 from attrs import frozen
 from msgspec.structs import replace
 
-from nefia.migrations.lost_defaults import keeping_from_default
 from nefia.state.commands import (
     AddGrant,
     ChangePerson,
     RemoveTunnelPeerV4,
     VouchForPerson,
 )
+from nefia.state.migrations.lost_defaults import keeping_from_default
 from nefia.state.records import (
     MAX_FORMER_NAMES,
     Denial,

@@ -7,8 +7,8 @@ takes its preview, its events and its answer from the result.
 
 from collections.abc import Iterable, Sequence
 
-from nefia.migrations import assignments
 from nefia.state.commands import AddGrant, AssignDevice, ChangePerson, GiveDevice, Step
+from nefia.state.migrations import assignments
 from nefia.state.records import (
     ClaimMapping,
     Denial,

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from nefia.api.hub.portal import Reason
 from nefia.base.errors import Conflict, TooLarge
-from nefia.migrations.lost_defaults import as_replacement, keeping_from_default
 from nefia.state.commands import (
     AddPeerByGrant,
     AddTunnelPeerV4,
@@ -20,6 +19,7 @@ from nefia.state.commands import (
     SetKeyDisabled,
 )
 from nefia.state.limits import DAY_MS
+from nefia.state.migrations.lost_defaults import as_replacement, keeping_from_default
 from nefia.state.records import (
     Denial,
     Grant,

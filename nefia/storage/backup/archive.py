@@ -20,7 +20,7 @@ from attrs import evolve, field, frozen
 from nefia.base.errors import DataDamaged, NewerFormat
 from nefia.config.files.contents import Content, pieces_of
 from nefia.config.files.sets import FileSet, contents_of
-from nefia.migrations.carried_over import Record
+from nefia.config.migrations.carried_over import Record
 
 FORMAT = 2
 MAX_BYTES = 2**31

@@ -11,8 +11,6 @@ from mcp.shared.exceptions import MCPError
 from mcp_types import CallToolResult, TextContent, Tool
 from msgspec import to_builtins
 
-from nefia.admin.client import Answer
-from nefia.admin.verdict import verdict_of
 from nefia.api.cluster import Init, ServiceRestart
 from nefia.api.conditions import Condition
 from nefia.api.losses import Loss, require_accepted
@@ -35,9 +33,11 @@ from nefia.cli.framework import Setup
 from nefia.cli.mcp.models import NOTICE
 from nefia.cli.mcp.server import Server, build
 from nefia.cli.mcp.tools import TOOLS, DaemonGateway, ToolNames
-from tests.admin.statuses import BOTH, FAILED, LEADING, WARNING, sent, status
+from nefia.client.admin_client import Answer
+from nefia.diagnosis.verdict import verdict_of
 from tests.cli.fake_daemon import TASK, FakeDaemon
 from tests.cli.mcp.tools import MEMBERSHIP, MENDING, OF_PEOPLE, READING
+from tests.diagnosis.statuses import BOTH, FAILED, LEADING, WARNING, sent, status
 
 CHANGING = MEMBERSHIP | MENDING | OF_PEOPLE
 ARGUMENTS: dict[str, dict[str, Any]] = {

@@ -7,17 +7,17 @@ import trio
 import trio.testing
 from msgspec import Struct
 
-from nefia.admin import MAX_LINE_BYTES
 from nefia.admin.parser import parse_request
 from nefia.admin.protocol import AdminRequest, encode_answer, encode_error
 from nefia.api.cluster import History
 from nefia.api.conditions import Conditions
 from nefia.api.members import Members
 from nefia.api.queue import QueuePage
+from nefia.api.sockets import MAX_LINE_BYTES
 from nefia.base.errors import NefiaError
 from nefia.daemon.http.app import Names
 from nefia.daemon.http.server import HttpListener
-from tests.admin.statuses import LEADING, QUEUE, RUNNING, member, peer, status
+from tests.diagnosis.statuses import LEADING, QUEUE, RUNNING, member, peer, status
 from tests.processes import free_ports
 
 HEARD = [peer("node-2", heard_ms=40), peer("node-3", heard_ms=35)]

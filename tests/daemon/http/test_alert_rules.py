@@ -17,7 +17,7 @@ from nefia.api.remarks.roles import RoleVacant
 from nefia.api.status import Disk, Status
 from nefia.daemon.http.metrics import Meters
 from tests import ROOT
-from tests.admin.statuses import (
+from tests.diagnosis.statuses import (
     BOTH,
     LEADING,
     NONE,

@@ -14,9 +14,9 @@ from nefia.daemon import ports
 from nefia.daemon.http import server, source
 from nefia.daemon.http.app import Names
 from nefia.daemon.http.server import HttpListener
-from tests.admin.statuses import BOTH, NONE, QUEUE, RUNNING, status
 from tests.daemon.http.canned import WELL, Canned, listening
 from tests.daemon.http.client import get
+from tests.diagnosis.statuses import BOTH, NONE, QUEUE, RUNNING, status
 
 pytestmark = pytest.mark.timeout(30)
 

@@ -16,7 +16,8 @@ from nefia.daemon.http.metrics import Meters
 from nefia.daemon.http.probes import not_following, not_leading, not_ready
 from nefia.raft.effects import LeaderChanged, Role, RoleChanged
 from tests import ROOT
-from tests.admin.statuses import (
+from tests.daemon.http.canned import HEARD, LEADER, MEMBERS, QUEUES
+from tests.diagnosis.statuses import (
     BOTH,
     LEADING,
     NONE,
@@ -29,7 +30,6 @@ from tests.admin.statuses import (
     ignoring,
     status,
 )
-from tests.daemon.http.canned import HEARD, LEADER, MEMBERS, QUEUES
 
 FOLLOWER = status(BOTH)
 LEADERLESS = status([gone("node-2"), gone("node-3")], **NONE, healthy=False)

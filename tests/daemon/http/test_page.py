@@ -11,12 +11,14 @@ import pytest
 from msgspec import to_builtins
 from msgspec.structs import replace
 
-from nefia.admin.verdict import verdict_of
-from nefia.admin.why import Sentence, degradations
 from nefia.api.history import LastFailover
 from nefia.api.services import ServiceDetail, Traffic
 from nefia.daemon.http.source import DescribedEvent, Overview
-from tests.admin.statuses import (
+from nefia.diagnosis.verdict import verdict_of
+from nefia.diagnosis.why import Sentence, degradations
+from tests.cli.fake_daemon import EVENT
+from tests.daemon.http.browser import BROWSER, browse
+from tests.diagnosis.statuses import (
     BOTH,
     FAILED,
     LEADING,
@@ -29,8 +31,6 @@ from tests.admin.statuses import (
     peer,
     status,
 )
-from tests.cli.fake_daemon import EVENT
-from tests.daemon.http.browser import BROWSER, browse
 
 pytestmark = [pytest.mark.skipif(BROWSER is None, reason="needs chromium"), pytest.mark.realtime]
 

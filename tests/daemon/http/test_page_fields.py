@@ -6,13 +6,13 @@ from importlib.resources import files
 import pytest
 from msgspec import inspect
 
-from nefia.admin.why import Sentence
 from nefia.api.history import LastFailover
 from nefia.api.members import Member
 from nefia.api.queue import QueueCounts
 from nefia.api.services import ServiceDetail, ServiceStatus, Traffic
 from nefia.api.status import Status
 from nefia.daemon.http.source import DescribedEvent, Overview
+from nefia.diagnosis.why import Sentence
 
 PAGE = files("nefia.daemon.http").joinpath("page.html").read_text()
 SCRIPT = re.sub(r"// .*", "", PAGE.partition("<script>")[2])

@@ -19,8 +19,10 @@ from nefia.api.remarks.virtual_ips import FlowsAtRisk
 from nefia.api.services import Flows, ServiceDetail
 from nefia.config.schema.top_level import ClusterConfig, Config, HttpConfig
 from nefia.daemon.http.server import names_of_page
-from nefia.migrations.sentences import released_detail
-from tests.admin.statuses import (
+from nefia.state.migrations.sentences import released_detail
+from tests.daemon.http.canned import WELL, Canned, listening
+from tests.daemon.http.client import get
+from tests.diagnosis.statuses import (
     BOTH,
     LEADING,
     NOTICE,
@@ -32,8 +34,6 @@ from tests.admin.statuses import (
     member,
     status,
 )
-from tests.daemon.http.canned import WELL, Canned, listening
-from tests.daemon.http.client import get
 
 pytestmark = pytest.mark.timeout(30)
 

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from nefia.migrations import assignments
+from nefia.state.migrations import assignments
 from nefia.state.records import PeerProfile, PeerState, Person
 from nefia.state.tunnels import group_sources, rule
 from tests.hub.access.portal_state import BOB, EVE, PHONE, ROUTER

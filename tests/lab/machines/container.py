@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from nefia.admin import SOCKET_NAME
+from nefia.api.sockets import SOCKET_NAME
 from tests.lab.machines.base import Machine
 
 INSIDE = "docker exec nefia"

@@ -17,7 +17,7 @@ from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 
-from nefia.admin import SOCKET_NAME
+from nefia.api.sockets import SOCKET_NAME
 from tests.lab.machines.base import COMMAND_SECONDS, Kind, Machine, Place
 from tests.waiting import until
 from tools.debian_system import layer, system

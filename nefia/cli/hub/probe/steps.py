@@ -5,7 +5,6 @@ from collections.abc import Iterator
 from contextlib import suppress
 from ipaddress import ip_address, ip_network
 
-from nefia.admin.client import connect
 from nefia.api.cluster import GetMembers, GetStatus
 from nefia.api.hub import probes as api
 from nefia.api.hub.dns import DnsShow
@@ -26,6 +25,7 @@ from nefia.cli.hub.probe.report import (
     sentence,
 )
 from nefia.cli.processes import server_of
+from nefia.client.admin_client import connect
 from nefia.config.tunnel.client_file import MIN_IPV6_MTU, ClientFile
 from nefia.config.tunnel.client_routes import endpoint_host, is_private, is_within
 from nefia.hub.dns import messages

@@ -12,7 +12,6 @@ from typing import Any
 
 import click
 
-from nefia.admin.why import services_down
 from nefia.api.cluster import GetMembers
 from nefia.api.hub.access import AccessApply, AccessShow, described
 from nefia.api.hub.dns import DnsShow
@@ -36,6 +35,7 @@ from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.client_routes import EVERYTHING, is_within
 from nefia.config.tunnel.wg_quick import read_tunnel_file
 from nefia.config.validation.programs import lacking
+from nefia.diagnosis.why import services_down
 from nefia.hub.access import first_rules
 from nefia.tls.keystore import replace_file, write_file
 

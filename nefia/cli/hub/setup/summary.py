@@ -2,7 +2,6 @@
 
 import shlex
 
-from nefia.admin.why import degradations
 from nefia.api.cluster import GetStatus
 from nefia.api.remarks.portal import PortalHasNoCertificate
 from nefia.base.container import is_container
@@ -19,6 +18,7 @@ from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.services import WireguardConfig
 from nefia.config.tunnel.client_file import ClientFile
 from nefia.config.tunnel.wg_quick import read_tunnel_file
+from nefia.diagnosis.why import degradations
 
 CERTIFICATE_SECONDS = 45.0
 POLL_SECONDS = 0.3

@@ -8,7 +8,6 @@ from typing import Any
 import click
 from msgspec.structs import replace
 
-from nefia.admin.client import Answer
 from nefia.api.hub import access as api
 from nefia.api.values import MAX_PAGE_RECORDS
 from nefia.base.errors import NefiaError
@@ -21,6 +20,7 @@ from nefia.cli.hub.tunnel.options import list_option, service_option
 from nefia.cli.hub.tunnel.requests import require_in_effect
 from nefia.cli.options import changing, reading_state, yes_option
 from nefia.cli.output import line, note, show_data, write_data
+from nefia.client.admin_client import Answer
 from nefia.config.tunnel.peer_names import as_stored
 lazy from nefia.cli.formats import to_yaml
 lazy from nefia.cli.hub.tunnel.policy_file import PolicyFile, document

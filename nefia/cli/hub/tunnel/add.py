@@ -8,9 +8,8 @@ from typing import Any
 
 import click
 
-from nefia.admin import MAX_LINE_BYTES
-from nefia.admin.client import Answer
 from nefia.api.hub import tunnels as api
+from nefia.api.sockets import MAX_LINE_BYTES
 from nefia.base.encodings import decode_text
 from nefia.base.errors import Conflict, InvalidArgument
 from nefia.base.secret_files import UnusableFile, read_file, why_unusable
@@ -36,6 +35,7 @@ from nefia.cli.options import if_needed_option, timeout_option
 from nefia.cli.output import note, show
 from nefia.cli.paging import all_peers
 from nefia.cli.turns import turn_in
+from nefia.client.admin_client import Answer
 from nefia.config.tunnel.client_file import ClientFile, require_reachable
 from nefia.config.tunnel.client_routes import simplified
 lazy from nefia.state.tunnels.validation import is_key

@@ -22,12 +22,12 @@ from nefia.cli.hub import gateway_settings
 from nefia.cli.hub.tunnel.options import list_option
 from nefia.cli.output import note, show
 lazy from nefia.config import Config
+lazy from nefia.config.migrations.former_hooks import without_former_hooks
 lazy from nefia.config.parsing.reader import yaml_text
 lazy from nefia.config.parsing.writer import with_service_keys
 lazy from nefia.config.schema.services import WireguardConfig
 lazy from nefia.config.tunnel.nat_source import missing_nat_source
 lazy from nefia.config.tunnel.wg_quick import read_tunnel_file
-lazy from nefia.migrations.former_hooks import without_former_hooks
 lazy from nefia.tls.keystore import replace_file
 
 

@@ -10,10 +10,10 @@ from pathlib import Path
 import click
 from attrs import field, frozen
 
-from nefia.admin.client import Answer
 from nefia.api.hub import tunnels as api
 from nefia.base.errors import DiskFailed, InvalidArgument, OutcomeUnknown
 from nefia.cli.output import is_data, line, note, show, show_qr_code, write_data
+from nefia.client.admin_client import Answer
 from nefia.config.tunnel.client_file import ClientFile, own_addresses
 lazy from nefia.tls import tunnel_keys
 

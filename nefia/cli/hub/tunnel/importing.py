@@ -9,9 +9,9 @@ from typing import Any
 import click
 from msgspec import to_builtins
 
-from nefia.admin import MAX_LINE_BYTES
 from nefia.api.hub import access
 from nefia.api.hub import tunnels as api
+from nefia.api.sockets import MAX_LINE_BYTES
 from nefia.base.errors import (
     EXIT_FAILED,
     InvalidArgument,

@@ -4,7 +4,6 @@ from typing import Any, get_args
 
 import click
 
-from nefia.admin.client import Answer
 from nefia.api.hub import tunnels as api
 from nefia.api.values import MAX_PAGE_RECORDS
 from nefia.base.text import format_size
@@ -22,6 +21,7 @@ from nefia.cli.output import (
     show_records,
 )
 from nefia.cli.paging import all_pages
+from nefia.client.admin_client import Answer
 
 
 @click.command(cls=NefiaCommand)

@@ -13,7 +13,6 @@ from pathlib import Path
 import click
 from msgspec import to_builtins
 
-from nefia.admin.attempts import BETWEEN_LEADERS
 from nefia.api.hub.lost_machine import KeyInUse, TunnelPrepareKey, TunnelReseal
 from nefia.base.atomic_files import write_atomically
 from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, Permission
@@ -23,6 +22,7 @@ from nefia.cli.hub.tunnel.options import service_option
 from nefia.cli.hub.tunnel.requests import send
 from nefia.cli.options import yes_option
 from nefia.cli.output import line, note, show
+from nefia.client.attempts import BETWEEN_LEADERS
 lazy from nefia.cli.config import config_to_push, push_of, unchanged_push
 lazy from nefia.config import Config
 lazy from nefia.config.service_files import files_in_keys, files_of, is_inside

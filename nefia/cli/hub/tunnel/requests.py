@@ -4,7 +4,6 @@ from functools import partial
 
 from msgspec import UNSET
 
-from nefia.admin.client import Answer, new_request_id
 from nefia.api.action import Change
 from nefia.api.cluster import ServiceList
 from nefia.api.hub import tunnels as api
@@ -16,6 +15,7 @@ from nefia.base.errors import Conflict, NefiaError, ServiceFailed
 from nefia.cli.framework import Setup, with_retries
 from nefia.cli.hub.regrouping import note_regroupings
 from nefia.cli.output import note
+from nefia.client.admin_client import Answer, new_request_id
 
 PORTAL_DOWN = "The portal is not running, so the link does not work yet. See nefia service list."
 NOT_IN_EFFECT = (

@@ -1,0 +1,156 @@
+"""Waits for the trial of a pushed version, and makes its result that of the command.
+
+The leader carries the trial out (`provisioning.push.trials`), so it goes on without the command.
+"""
+
+import time
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import NoReturn
+
+from nefia.api.action import Consistency
+from nefia.api.cluster import ServiceList
+from nefia.api.pushes import ConfigTrials, Pushed, VersionTrial
+from nefia.api.services import ServiceStatus
+from nefia.api.status import Status
+from nefia.base.errors import Conflict, NefiaError, OutcomeUnknown, Reverted, ServiceFailed
+from nefia.base.feature_levels import TRIALS_LEVEL
+from nefia.base.text import listed
+from nefia.cli.framework import Setup, with_retries
+from nefia.cli.output import note
+from nefia.client.attempts import TRANSIENT
+lazy from nefia.provisioning.push.judge import Judge, awaited_among
+
+POLL_SECONDS = 0.4
+"""It is shorter than the back-off after a failure."""
+PROGRESS_SECONDS = 2.0
+NO_LEADER_SECONDS = 120.0
+"""How long the command waits for a leader or for its own daemon, as during a failover."""
+OLDER_MEMBER = "a member runs an older nefia, which knows no trials"
+_LOGS_HINT = "nefia service logs has the service's output"
+
+
+def known_trials(
+    setup: Setup, status: Status, consistency: Consistency = "linearizable"
+) -> dict[int, VersionTrial]:
+    """Return the trials by version. A follower's own state may lack the last verdict."""
+    if status.feature_level < TRIALS_LEVEL:
+        return {}
+    found = with_retries(partial(setup.call, ConfigTrials(), consistency=consistency))
+    return {each.version: each for each in found.trials}
+
+
+def states_of(trials: dict[int, VersionTrial]) -> dict[int, str]:
+    return {version: each.state for version, each in trials.items()}
+
+
+def await_good(setup: Setup, version: int) -> None:
+    """Wait until the version is good. Raises NefiaError, once it is known what runs instead."""
+    trial = _await_verdict(setup, version)
+    if trial is None or trial.state == "good":
+        return
+    if trial.state == "superseded":
+        raise Conflict(
+            f"another push has replaced version {version} during its trial",
+            changed=True,
+            hint="see nefia config history",
+        )
+    report_failure(setup, trial)
+
+
+def report_failure(setup: Setup, trial: VersionTrial, *, changed: bool = True) -> NoReturn:
+    """Raise Reverted if the last good version serves again, and otherwise ServiceFailed."""
+    version = trial.version
+    failure = f"version {version} has failed: {trial.error.removesuffix('.')}"
+    if trial.reverted_to is None:
+        raise ServiceFailed(
+            f"{failure}.\nIt stays in force, since {trial.stays_because}",
+            changed=changed,
+            hint=f"{_LOGS_HINT}. Correct it and push again, or run nefia config rollback",
+        )
+    failure += f".\nVersion {version + 1} has put the files of version {trial.reverted_to} back"
+    hint = (
+        f"{_LOGS_HINT}, and nefia config diff {trial.reverted_to} {version} shows the changes, "
+        "which this node's files no longer have. Correct them, and push them again"
+    )
+    if not changed:
+        hint += ". To push this node's files as they are, add --force"
+    fallback = _await_verdict(setup, version + 1)
+    if fallback and fallback.state == "good":
+        raise Reverted(f"{failure}, and serves", changed=changed, hint=hint)
+    fate = f"has failed too: {fallback.error}" if fallback and fallback.error else "was replaced"
+    raise ServiceFailed(f"{failure}, but {fate}", changed=changed, hint=hint)
+
+
+def _await_verdict(setup: Setup, version: int) -> VersionTrial | None:
+    """Return the trial once it is over, or None if the version has had none."""
+    progress = _Progress(version)
+    progress_at = 0.0
+    ask = partial(setup.call, ConfigTrials(), consistency="linearizable")
+    while True:
+        trials = _patiently(ask, version).trials
+        trial = next((each for each in trials if each.version == version), None)
+        if trial is None or trial.state != "on_trial":
+            return trial
+        if time.monotonic() >= progress_at:
+            progress_at = time.monotonic() + PROGRESS_SECONDS
+            progress.show(trial.services, _leaders_services(setup, version))
+        time.sleep(POLL_SECONDS)
+
+
+def await_running(setup: Setup, pushed: Pushed) -> None:
+    """Judge a push by the rule of a trial, while a member's older nefia knows no trials.
+
+    Nothing is recorded, and nothing goes back. Raises NefiaError.
+    """
+    judge = Judge(pushed.services)
+    progress = _Progress(pushed.version)
+    while True:
+        services = _leaders_services(setup, pushed.version)
+        if verdict := judge.see(services, time.monotonic()):
+            break
+        progress.show(pushed.services, services)
+        time.sleep(POLL_SECONDS)
+    if verdict.error:
+        failed = VersionTrial(
+            pushed.version, "failed", pushed.services, verdict.error, OLDER_MEMBER
+        )
+        report_failure(setup, failed)
+
+
+def _leaders_services(setup: Setup, version: int) -> Sequence[ServiceStatus]:
+    ask = partial(setup.call, ServiceList(), consistency="linearizable")
+    return _patiently(ask, version).services
+
+
+def _patiently[T](ask: Callable[[], T], version: int) -> T:
+    try:
+        return with_retries(ask, NO_LEADER_SECONDS, transient=TRANSIENT)
+    except NefiaError as error:
+        raise OutcomeUnknown(
+            f"version {version} is committed, but whether it works is not known: {error.message}",
+            changed=True,
+            hint="its trial goes on, and nefia config history shows the result",
+        ) from None
+
+
+class _Progress:
+    """Says once each what the trial waits for."""
+
+    def __init__(self, version: int) -> None:
+        self._version = version
+        self._said: set[str] = set()
+
+    def show(self, changed: Sequence[str], services: Sequence[ServiceStatus]) -> None:
+        tried = [each for each in services if each.name in changed and each.wanted]
+        if tried and not self._said:
+            names = listed([each.name for each in tried])
+            self._say(f"Version {self._version} is on trial for {names}. Ctrl-C does not end that.")
+        # A plain start or stop is no news.
+        if awaited := awaited_among([it for it in tried if it.waits_for or it.awaits_jobs]):
+            self._say(f"Waiting: {awaited}.")
+
+    def _say(self, sentence: str) -> None:
+        if sentence not in self._said:
+            self._said.add(sentence)
+            note(sentence)

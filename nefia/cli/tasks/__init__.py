@@ -1,1 +1,0 @@
-"""The commands of `nefia queue`, with the parts that run tasks and that wait for them."""
