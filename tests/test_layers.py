@@ -75,7 +75,7 @@ PURE_IMPORTS = {
             "weakref",  # Only for a machine's references to itself, which live as long as it does.
             "bisect",
             "cattrs.Converter",
-            "contextlib.contextmanager",
+            "contextlib",
             "collections",
             "collections.abc",
             "enum",
@@ -93,6 +93,7 @@ PURE_IMPORTS = {
             "operator",
             "re",
             "sortedcontainers",
+            "string",
             "sys.intern",
             "types.NoneType",
             "types.UnionType",
@@ -411,7 +412,7 @@ class TestTheseTestsNotice:
     @pytest.mark.parametrize(
         "source",
         [
-            "from nefia.client.admin_client import AdminClient",
+            "from nefia.admin.server import AdminServer",
             "from nefia import daemon",
             "import nefia.cli.root",
             "import nefia.hub.service",
