@@ -54,7 +54,8 @@ class BackupMaxAge(Change[Changed]):
     action = "backup_max_age"
 
     max_age: Duration
-    """The greatest age, which is at most 366 days. `0s` switches the alert off."""
+    """Alert when the newest complete backup is older than this, such as `26h`. It is at most 366
+    days, and `0s` switches the alert off."""
 
     def check(self) -> Self:
         self.max_age.at_most("max_age", MAX_AGE_MS)

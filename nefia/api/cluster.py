@@ -26,7 +26,7 @@ MemberId: TypeAlias = Annotated[Name, Meta(description="The id of the member.")]
 NewNodeId: TypeAlias = Annotated[Name, Meta(description="The id of the new node.")]
 ServiceName: TypeAlias = Annotated[Name, Meta(description="The name of the service.")]
 DryRun: TypeAlias = Annotated[
-    bool, Meta(description="Change nothing, but return the voters and quorum before and after.")
+    bool, Meta(description="Change nothing, but tell the voters and the quorum before and after.")
 ]
 
 
@@ -101,7 +101,7 @@ class GetHistory(Read[History]):
 
     action = "history"
     limit: Annotated[int, Meta(ge=1, le=MAX_EVENTS)] = DEFAULT_PAGE_RECORDS
-    """How many of the newest events to return."""
+    """The number of the newest events to show. By default, 100."""
 
 
 # Members.
@@ -142,7 +142,7 @@ class AddPeer(MemberChange[PeerAdded]):
     action = "add_peer"
     id: NewNodeId
     addr: Name
-    """The `host:port` at which the other nodes reach the new node."""
+    """The new node's `advertise_addr`: the `host:port` at which the other nodes reach it."""
     wait: bool = True
     """Wait until the node is a voter."""
     preflight: bool = True
@@ -176,8 +176,8 @@ class RemovePeer(MemberChange[PeerRemoved]):
     members answer, the cluster can be reduced to one node without it."""
     revoke: bool = False
     """For a lost or stolen machine: also revoke every key that only this member has used, and every
-    certificate for its id that became valid before now. This also works for a node that was invited
-    but never added."""
+    certificate for its id that became valid before now. The links, invitations and passkeys that
+    were made on it end. This also works for a node that was invited but never added."""
     if_needed: bool = False
     """Succeed without a change if the node is not a member."""
     dry_run: DryRun = False
@@ -202,7 +202,8 @@ class TransferLeader(Change[Transferred]):
     """The id of the next leader. By default it is the best eligible voter that has caught up."""
     reason: Reason = ""
     force: bool = False
-    """Switch over even if the next leader has other settings, or another version of a script."""
+    """Switch over even if the next leader has other settings or another version of a script, or if
+    undeclared data stays behind."""
 
 
 class CancelTransfer(Change[Changed]):

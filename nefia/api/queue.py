@@ -343,7 +343,7 @@ class TaskParams(Params):
     host: str = ""
     """The host that the task is for. Claims can filter by it."""
     priority: Integer = 0
-    """The task's priority. Tasks are claimed by highest priority, then by age."""
+    """Tasks are claimed by highest priority, then by age. From -1000000 to 1000000."""
     delay: Duration = AT_ONCE
     """How long until the task is ready."""
     key: str = ""
@@ -351,7 +351,7 @@ class TaskParams(Params):
     changes nothing and returns the task. If that push has another host, or another payload and no
     `period`, it gets `conflict`, and none of its tasks is added."""
     max_attempts: Integer = DEFAULT_MAX_ATTEMPTS
-    """How often the task is tried before it is dead."""
+    """How often the task is tried before it is dead. From 1 to 1000."""
 
     def check(self) -> Self:
         if self.queue[0] == OWN_QUEUE_PREFIX:
@@ -419,18 +419,18 @@ class Claim[R](Change[R]):
     worker: Name
     """The name of the worker."""
     queue: str = ""
-    """The queue to claim from. Empty means any but that of a service's `schedule`."""
+    """The queue to claim from. By default any, except that of a service's `schedule`."""
     host: str = ""
-    """Claim only tasks for this host. Empty means tasks for any host."""
+    """Claim only tasks for this host."""
     or_no_host: bool = False
     """With `host`, also claim tasks that have no host. Without `host`, claim only those."""
     order: Literal["fair", "oldest"] = "fair"
-    """How a claim without `queue` chooses among the tasks of the highest priority: `fair` rotates
-    through the queues, and `oldest` takes the oldest task (feature level 3)."""
+    """How a claim without `queue` chooses among the tasks of the highest priority: `fair`, the
+    default, rotates through the queues, and `oldest` takes the oldest task (feature level 3)."""
     lease: Lease = DEFAULT_LEASE
     wait: Duration = AT_ONCE
-    """How long to wait for a task. If this node stops leading, the wait ends with `not_leader` or
-    `no_leader`. With `forward` it continues on the next leader."""
+    """How long to wait for a task to become ready. If this node stops leading, a wait that is not
+    forwarded ends with `not_leader` or `no_leader`."""
     delivery: Delivery = ""
 
     @property
@@ -497,7 +497,7 @@ class QueueFail(Change[OneTask]):
     error: str = ""
     """Why the task failed."""
     retry_after: Duration | None = None
-    """The delay before the next attempt. By default it grows from seconds to minutes."""
+    """The delay before the next attempt. By default it grows from 10 s to minutes."""
 
 
 class Report(Params):

@@ -57,13 +57,13 @@ class SessionOpen(Change[OneSession]):
     host: Name
     """The host that the session is on."""
     root: str = ""
-    """The session's root directory on its host."""
+    """The directory in which the session begins, unless `cwd` names another."""
     cwd: str = ""
     """The working directory."""
     user: str = ""
-    """The user who is logged in."""
+    """The user to log in as."""
     shell: str = ""
-    """The shell or program that runs."""
+    """The session's shell. By default, the user's login shell."""
     labels: dict[str, str] = field(default_factory=dict)
     """The session's labels, which may have any names and values."""
 

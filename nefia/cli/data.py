@@ -12,6 +12,7 @@ from nefia.api.cluster import GetStatus
 from nefia.api.data import AcceptedDirectory, DataAccept, DataList, MarkedDirectory
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound, Permission
 from nefia.base.text import without_controls
+from nefia.cli.field_options import field_option
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import reading_state
 from nefia.cli.output import line, show_data, show_table
@@ -53,13 +54,8 @@ def list_(setup: Setup) -> None:
 @data.command()
 @click.argument("paths", metavar="[DIRECTORY]...", nargs=-1, type=click.Path(readable=False))
 @click.option("--shared", is_flag=True, help="A DIRECTORY that nefia.yaml lacks is a share.")
-@click.option(
-    "--holder",
-    metavar="NODE",
-    default="",
-    help="This node's id. A first accept then takes its copy, whatever the other servers have.",
-)
-@click.option("--accept-loss", is_flag=True, help="Go on although newer data may be elsewhere.")
+@field_option(DataAccept, "holder", metavar="NODE", default="")
+@field_option(DataAccept, "accept_loss")
 @pass_setup
 def accept(
     setup: Setup, paths: Sequence[str], *, shared: bool, holder: str, accept_loss: bool

@@ -15,6 +15,7 @@ from nefia.api.action import Change
 from nefia.api.kv import KeyValue, KeyValuePage, KeyVersion, KvDelete, KvGet, KvList, KvPut
 from nefia.api.values import MAX_PAGE_RECORDS, MAX_VALUE_BYTES
 from nefia.base.errors import InvalidArgument, NotFound, TooLarge
+from nefia.cli.field_options import field_option
 from nefia.cli.framework import Group, Setup, given, pass_setup, with_retries
 from nefia.cli.options import changing, if_needed_option, reading_state
 from nefia.cli.output import line, show, show_data, show_records
@@ -36,18 +37,9 @@ def kv() -> None:
 
 def _conditions[F: Callable[..., Any]](function: F) -> F:
     """Add the options that say when a write is refused."""
-    if_version = click.option(
-        "--if-version",
-        type=click.IntRange(min=0),
-        metavar="N",
-        help="Fail with conflict unless the key has this version. 0 means that it is absent.",
-    )
-    term = click.option(
-        "--term",
-        type=click.IntRange(min=0),
-        metavar="N",
-        help="Fail with lease_lost unless this term still lasts. By default, $NEFIA_TERM.",
-    )
+    number: dict[str, Any] = {"type": click.IntRange(min=0), "metavar": "N"}
+    if_version = field_option(KvPut, "if_version", **number)
+    term = field_option(KvPut, "term", **number, note="By default, it is that variable's value.")
     unfenced = click.option("--unfenced", is_flag=True, help="Ignore $NEFIA_TERM.")
     return if_version(term(unfenced(function)))
 

@@ -60,7 +60,9 @@ Default: TypeAlias = Annotated[
         "the same as that group."
     ),
 ]
-DryRun: TypeAlias = Annotated[bool, Meta(description="Return the effect, but change nothing.")]
+DryRun: TypeAlias = Annotated[
+    bool, Meta(description="Change nothing, but tell who would gain and lose what.")
+]
 SameHands: TypeAlias = Annotated[
     bool,
     Meta(description="It is the same human, so the files of a guest's devices are to stay valid."),
@@ -345,7 +347,7 @@ class AccessAllow(_OnRules):
     rule of the group that opens them there gets them besides its other exceptions. It is refused
     if the group would still reach one by a group that it includes."""
     reset_exceptions: bool = False
-    """A rule that exists loses its other exceptions."""
+    """Drop the earlier exceptions of a rule that exists."""
     dry_run: DryRun = False
     comment: str = ""
     """Why the rules are there (feature level 9). Without it, a rule that exists keeps its own."""

@@ -82,4 +82,4 @@ class RenewPortalCertificate(Change[RenewalAsked]):
     action = "portal_renew"
 
     new_account: bool = False
-    """Also replace the account's key."""
+    """Also replace the key of the account at the CA."""

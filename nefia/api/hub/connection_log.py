@@ -27,10 +27,15 @@ _Text: TypeAlias = Annotated[str, Meta(max_length=255)]
 Device: TypeAlias = Annotated[
     _Text, Meta(description="A device's public key, its name, or the name that it had at the time.")
 ]
-Person: TypeAlias = Annotated[_Text, Meta(description="A person's id, name or subject.")]
+Person: TypeAlias = Annotated[
+    _Text, Meta(description="Only the devices of the person with this id, name or subject.")
+]
 Search: TypeAlias = Annotated[
     _Text,
-    Meta(description="Each word is a whole address, or a part of a device's or a person's name."),
+    Meta(
+        description="Only the entries that match each word, as a whole address or as a part of a "
+        "device's or a person's name."
+    ),
 ]
 Since: TypeAlias = Annotated[
     _Text,

@@ -137,10 +137,10 @@ class DnsOn(Change[DnsResult]):
     )
     """Upstreams for single domains. An empty list deletes those of a domain."""
     domain: str = ""
-    """The domain of the devices' names. At first it is `vpn.internal`."""
+    """An unused domain for the devices' names. At first it is `vpn.internal`."""
     force: bool = False
     """Accept a new upstream that does not answer the leader, or a domain that an upstream knows.
-    The given `upstreams` then need not resolve the internet's names, even if they once did."""
+    The given upstreams then need not resolve the internet's names, even if they once did."""
     without: Annotated[tuple[str, ...], Meta(max_length=MAX_GROUPS_WITHOUT)] | None = None
     """All groups that do without the hub's DNS (feature level 9). Their new files do not name the
     hub, whoever adds the device. The access rules still decide who may ask."""

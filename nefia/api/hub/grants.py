@@ -117,8 +117,9 @@ class TunnelInvite(NewInvitation, Change[Invited]):
     unset: tuple[Literal["expires"], ...] = ()
     """With `expires`, the peer never expires, even if the tunnel has a `lifetime`."""
     person: Annotated[str, Meta(max_length=MAX_PERSON_CHARACTERS)] = ""
-    """Whose device it will be, as in `person_show`. Instead, `owner` can name a guest by their
-    exact name or address, also a new one. One of the two is required."""
+    """Whose device it will be: a person's id, or a name or subject that only one person has.
+    Instead, `owner` can name a guest by their exact name or address, also a new one. One of the two
+    is required."""
     is_namesake: bool = False
     """The new guest `owner` is somebody else than the known people whose names are alike."""
 
@@ -236,7 +237,8 @@ class SignInLink(Change[LoginLink]):
     valid: Duration | None = None
     """How long the link works: 15 minutes by default, and 30 days at most."""
     passkey: bool = False
-    """The link can also enrol a passkey. The portal's `url` must have a host name."""
+    """The link can also enrol a passkey, for later sign-ins. The portal's `url` must have a host
+    name."""
 
     def check(self) -> Self:
         check_valid(self.valid)

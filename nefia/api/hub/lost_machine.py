@@ -76,7 +76,7 @@ class TunnelPrepareKey(Change[KeyInUse]):
     service: Name = ""
     """The tunnel. It may be left out if there is only one."""
     dry_run: bool = False
-    """Only tell what depends on the key."""
+    """Only tell what depends on the key, and what a new one would mean."""
 
 
 class Resealed(Struct):

@@ -47,7 +47,7 @@ EndKey: TypeAlias = Annotated[
     bool,
     Meta(
         description="Revoke the device's key, of which its former holder may have a copy. The "
-        "device then needs a new file, from `tunnel_reissue` or `tunnel_rotate`."
+        "device then needs a new file."
     ),
 ]
 KeepKey: TypeAlias = Annotated[

@@ -532,9 +532,9 @@ class TunnelList(Read[PeerPage]):
     never_used: bool = False
     """Only the peers whose key has never had a handshake with this cluster."""
     order: Order | None = None
-    """Sort by this, lowest first, whatever `connected_first` says."""
+    """Sort by this alone, lowest first."""
     outdated: bool = False
-    """Only the peers whose files have `outdated` lines."""
+    """Only the peers whose files have outdated settings."""
 
 
 class PeerFile(ReadResult):

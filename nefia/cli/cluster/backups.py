@@ -7,18 +7,14 @@ import click
 from nefia.api.backups import BackupCopied, BackupMaxAge, GetBackups
 from nefia.api.values import Duration
 from nefia.base.text import format_duration
+from nefia.cli.field_options import field_option
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
-from nefia.cli.options import api_duration, reading_state
+from nefia.cli.options import reading_state
 from nefia.cli.output import form, note, show, show_data, show_table
 
 
 @click.command(cls=NefiaCommand)
-@click.option(
-    "--max-age",
-    metavar="DURATION",
-    callback=api_duration,
-    help="Alert when the newest complete backup is older than this, such as 26h. 0s ends that.",
-)
+@field_option(BackupMaxAge, "max_age", required=False)
 @click.option(
     "--copied",
     metavar="SHA256",

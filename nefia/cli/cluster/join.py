@@ -36,6 +36,7 @@ from nefia.base.text import WILDCARDS, format_address, parse_address, without_co
 from nefia.cli import units
 from nefia.cli.cluster.join_client import ask
 from nefia.cli.config import note_lacking
+from nefia.cli.field_options import field_option
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import argument_or_option, if_needed_option, timeout_option
 from nefia.cli.output import line, note, show, show_data
@@ -93,16 +94,8 @@ JOINED_CLUSTER = "# Joined the cluster "
 
 @click.command(cls=NefiaCommand)
 @argument_or_option("id", "The new node's id.", key="node_id")
-@click.option(
-    "--witness",
-    is_flag=True,
-    help="Invite a witness. It votes, but gets no services, files or operator key.",
-)
-@click.option(
-    "--force",
-    is_flag=True,
-    help="Hand on this member's settings, although it has edits that no push has copied.",
-)
+@field_option(Invite, "witness")
+@field_option(Invite, "force")
 @timeout_option
 @pass_setup
 def invite(setup: Setup, node_id: str, witness: bool, force: bool) -> None:

@@ -15,6 +15,7 @@ from nefia.base.errors import ChangeInProgress, NefiaError
 from nefia.cli.cluster import lost_member
 from nefia.cli.completion import node_ids
 from nefia.cli.confirmation import with_losses_confirmed
+from nefia.cli.field_options import field_option
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup, with_retries
 from nefia.cli.options import (
     argument_or_option,
@@ -28,19 +29,13 @@ from nefia.client.admin_client import Answer
 from nefia.client.attempts import BETWEEN_LEADERS
 
 member_id = argument_or_option("id", "The member's id.", key="node_id", complete=node_ids)
-reason_option = click.option(
-    "--reason", default="", help="A reason to record in the history and the log."
-)
-dry_run_option = click.option(
-    "--dry-run",
-    is_flag=True,
-    help="Only check the change, and show the voters and the quorum before and after.",
-)
+reason_option = field_option(AddPeer, "reason", default="")
+dry_run_option = field_option(AddPeer, "dry_run")
 
 
 @click.command(cls=NefiaCommand)
 @argument_or_option("id", "The new node's id.", key="node_id")
-@click.option("--addr", required=True, metavar="HOST:PORT", help="The new node's advertise_addr.")
+@field_option(AddPeer, "addr", metavar="HOST:PORT")
 @click.option(
     "--no-preflight",
     is_flag=True,
@@ -120,19 +115,8 @@ def _show_preview(result: MembershipChanged) -> bool:
 
 @click.command(cls=NefiaCommand)
 @member_id
-@click.option(
-    "--force",
-    is_flag=True,
-    help="Remove a working voter although another is down and the next failure would stop the "
-    "cluster, or remove the only node that is eligible to lead.",
-)
-@click.option(
-    "--revoke",
-    is_flag=True,
-    help="For a lost or stolen machine: also revoke its keys permanently, end the links, "
-    "invitations and passkeys that were made on it, and list its peers and secrets. This also "
-    "works for a node that was invited but never added.",
-)
+@field_option(RemovePeer, "force")
+@field_option(RemovePeer, "revoke")
 @if_needed_option
 @dry_run_option
 @reason_option

@@ -19,6 +19,7 @@ from nefia.base.errors import (
     DiskFailed,
 )
 from nefia.cli import output
+from nefia.cli.field_options import field_option
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import reading, reading_state
 from nefia.cli.output import (
@@ -175,12 +176,7 @@ def _remark(kind: str, *texts: str | None) -> None:
 
 
 @click.command(cls=NefiaCommand)
-@click.option(
-    "--limit",
-    type=click.IntRange(1, MAX_EVENTS),
-    metavar="N",
-    help="Show only the newest N events. By default, 100.",
-)
+@field_option(GetHistory, "limit", type=click.IntRange(1, MAX_EVENTS), metavar="N")
 @reading_state
 @pass_setup
 def history(setup: Setup, limit: int | None) -> None:

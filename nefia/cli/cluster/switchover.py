@@ -10,6 +10,7 @@ from nefia.base.errors import NefiaError
 from nefia.base.text import format_duration
 from nefia.cli.cluster.membership import member_id, reason_option
 from nefia.cli.completion import node_ids
+from nefia.cli.field_options import field_option
 from nefia.cli.framework import SLOW_SECONDS, NefiaCommand, Setup, pass_setup, with_retries
 from nefia.cli.options import changing
 from nefia.cli.output import note, show
@@ -20,18 +21,9 @@ LOOK_SECONDS = 1.0
 
 
 @click.command(cls=NefiaCommand)
-@click.option(
-    "--to",
-    metavar="ID",
-    help="The new leader. By default, the best eligible node that has caught up.",
-    shell_complete=node_ids,
-)
+@field_option(TransferLeader, "to", metavar="ID", shell_complete=node_ids)
 @click.option("--cancel", is_flag=True, help="Call off a switchover that waits for running jobs.")
-@click.option(
-    "--force",
-    is_flag=True,
-    help="Move even if the new leader has other settings or scripts, or lacks undeclared data.",
-)
+@field_option(TransferLeader, "force")
 @reason_option
 @changing
 @pass_setup
@@ -91,11 +83,7 @@ def _transfer(setup: Setup, request: TransferLeader) -> None:
 
 @click.command(cls=NefiaCommand)
 @member_id
-@click.option(
-    "--force",
-    is_flag=True,
-    help="Drain it even if no other node can run the services, or has the same scripts.",
-)
+@field_option(Drain, "force")
 @reason_option
 @changing
 @pass_setup

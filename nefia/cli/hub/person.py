@@ -11,6 +11,7 @@ from nefia.base.errors import Conflict
 from nefia.base.text import listed
 from nefia.cli.completion import peer_names
 from nefia.cli.confirmation import confirm
+from nefia.cli.field_options import field_option
 from nefia.cli.framework import Group, NefiaCommand, Setup, pass_setup
 from nefia.cli.hub.person_assign_many import assign_many
 from nefia.cli.hub.person_move import move
@@ -52,8 +53,8 @@ def person() -> None:
 
 
 @person.command("list", cls=NefiaCommand)
-@click.option("--search", default="", metavar="TEXT", help="Only people with this in their name.")
-@click.option("--state", type=click.Choice(get_args(api.Standing)), help="Only these people.")
+@field_option(api.PersonList, "search", default="", metavar="TEXT")
+@field_option(api.PersonList, "state")
 @reading_state
 @pass_setup
 def list_people(setup: Setup, search: str, state: api.Standing | None) -> None:
@@ -81,7 +82,7 @@ def show_person(setup: Setup, who: str) -> None:
 
 @person.command(cls=NefiaCommand)
 @click.argument("name")
-@click.option("--subject", default="", metavar="SUB", help="Their subject at the provider.")
+@field_option(api.PersonAdd, "subject", default="", metavar="SUB")
 @_namesake
 @changing
 @pass_setup
@@ -101,13 +102,10 @@ def add(setup: Setup, name: str, subject: str, namesake: bool) -> None:
 
 @person.command("set", cls=NefiaCommand)
 @_who
-@click.option("--group", metavar="NAME", help="The group of all their devices.")
+@field_option(api.PersonSet, "group", metavar="NAME")
 @period_option("--expires", "All their access ends after this long, such as 30d, or never.")
-@click.option(
-    "--device-limit",
-    type=int,
-    metavar="COUNT",
-    help=f"The most devices. From 0 to {api.MAX_DEVICE_LIMIT}.",
+@field_option(
+    api.PersonSet, "device_limit", metavar="COUNT", note=f"From 0 to {api.MAX_DEVICE_LIMIT}."
 )
 @click.option("--unset", multiple=True, type=_SETTINGS, help="Delete this setting.")
 @dry_run_option
@@ -199,7 +197,7 @@ def _require_none_left_open(detail: api.PersonDetail) -> None:
 @_who
 @click.argument("name")
 @_namesake
-@click.option("--keep-key", is_flag=True, help="It is the same human, whose files stay valid.")
+@field_option(api.PersonRename, "keep_key")
 @changing
 @pass_setup
 def rename(setup: Setup, who: str, name: str, namesake: bool, keep_key: bool) -> None:

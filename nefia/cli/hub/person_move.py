@@ -15,6 +15,7 @@ from nefia.base import spreadsheets
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound
 from nefia.base.text import InvalidValue, listed, printable
 from nefia.cli.confirmation import confirm
+from nefia.cli.field_options import field_option
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.hub.regrouping import DRY_RUN, note_regroupings
 from nefia.cli.hub.tunnel.requests import require_in_effect
@@ -46,7 +47,7 @@ class Plan(Struct):
     metavar="FILE",
     help="Move only these people: a CSV file with a subject and the new subject on each line.",
 )
-@click.option("--dry-run", is_flag=True, help="Show who would move, but change nothing.")
+@field_option(PersonMove, "dry_run")
 @yes_option
 @reading
 @pass_setup

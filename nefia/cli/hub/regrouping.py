@@ -2,29 +2,22 @@
 
 from collections.abc import Iterable
 
-import click
 from msgspec import UnsetType
 
 from nefia.api.hub.access import case_advice
 from nefia.api.hub.access_answers import Regrouping
+from nefia.api.hub.people import PersonAssign
 from nefia.api.hub.tunnels import Handover
+from nefia.cli.field_options import field_option
 from nefia.cli.output import note
 
 AS_IF_DONE = "Without --dry-run, this would be the result:"
 DRY_RUN = "This was a dry run, so nothing was changed."
 
-dry_run_option = click.option(
-    "--dry-run", is_flag=True, help="Only show who would gain and lose what."
-)
-drop_group_option = click.option(
-    "--drop-group", is_flag=True, help="Delete the device's own group, so that it has its person's."
-)
-end_key_option = click.option(
-    "--end-key", is_flag=True, help="Revoke the device's key. It then needs a new file."
-)
-keep_key_option = click.option(
-    "--keep-key", is_flag=True, help="Keep a machine's key. Each copy of its file goes on working."
-)
+dry_run_option = field_option(PersonAssign, "dry_run")
+drop_group_option = field_option(PersonAssign, "drop_group")
+end_key_option = field_option(PersonAssign, "end_key")
+keep_key_option = field_option(PersonAssign, "keep_key")
 
 
 def note_regroupings(regroupings: Iterable[Regrouping]) -> None:

@@ -17,9 +17,9 @@ from nefia.api.values import MAX_CLAIM_TASKS, Json
 from nefia.base.encodings import decode_text
 from nefia.base.errors import InvalidArgument, NefiaError, TooLarge
 from nefia.cli.completion import queue_names, task_ids
+from nefia.cli.field_options import field_option
 from nefia.cli.framework import NefiaCommand, Setup, given, pass_setup
 from nefia.cli.options import (
-    api_duration,
     argument_or_option,
     changing,
     json_value,
@@ -48,33 +48,17 @@ def _show_state(answer: Answer[api.OneTask]) -> None:
     show(answer, f"Task {task.id} is {task.state}{when}.")
 
 
-def _duration_option[F: Callable[..., Any]](name: str, meaning: str) -> Callable[[F], F]:
-    return click.option(name, metavar="DURATION", callback=api_duration, help=meaning)
-
-
 @click.command(cls=NefiaCommand)
-@click.option("--worker", help="The worker's name. By default, this host and the parent's pid.")
-@click.option(
-    "--queue", shell_complete=queue_names, help="Claim only from this queue. By default, from any."
+@field_option(
+    api.QueueClaim, "worker", required=False, note="By default, this host and the parent's pid."
 )
-@click.option(
-    "--order",
-    type=click.Choice(["fair", "oldest"]),
-    help="Without --queue: take from each queue in turn (fair, the default), or take the "
-    "oldest task.",
-)
-@click.option("--host", help="Only tasks for this host.")
-@click.option(
-    "--or-no-host",
-    is_flag=True,
-    default=None,
-    help="With --host, also claim tasks that have no host. Alone, claim only those.",
-)
-@_duration_option("--lease", "How long the lease lasts. By default, 30s.")
-@_duration_option("--wait", "How long to wait for a task to become ready.")
-@click.option(
-    "--limit", type=int, help=f"Claim up to this many tasks at once. From 1 to {MAX_CLAIM_TASKS}."
-)
+@field_option(api.QueueClaim, "queue", shell_complete=queue_names)
+@field_option(api.QueueClaim, "order")
+@field_option(api.QueueClaim, "host")
+@field_option(api.QueueClaim, "or_no_host", default=None)
+@field_option(api.QueueClaim, "lease", note="By default, 30s.")
+@field_option(api.QueueClaim, "wait")
+@field_option(api.QueueClaim, "limit", note=f"From 1 to {MAX_CLAIM_TASKS}.")
 @changing
 @pass_setup
 def claim(setup: Setup, /, worker: str | None, **params: Any) -> None:
@@ -101,7 +85,7 @@ _token = argument_or_option("token", "The token from the claim.", kind=int)
 @click.command(cls=NefiaCommand)
 @click.argument("id", shell_complete=task_ids("leased"))
 @_token
-@_duration_option("--lease", "How long the lease lasts from now.")
+@field_option(api.QueueExtend, "lease")
 @changing
 @pass_setup
 def extend(setup: Setup, /, **params: Any) -> None:
@@ -114,12 +98,7 @@ def extend(setup: Setup, /, **params: Any) -> None:
 @click.command(cls=NefiaCommand)
 @click.argument("id", shell_complete=task_ids("leased"))
 @_token
-@click.option(
-    "--result",
-    callback=json_value,
-    metavar="JSON",
-    help="The task's result as JSON, or - for stdin.",
-)
+@field_option(api.QueueAck, "result", note="Give JSON, or - for stdin.")
 @click.option(
     "--result-from",
     type=click.File("rb"),
@@ -148,10 +127,8 @@ def ack(setup: Setup, /, result_from: BinaryIO | None, **params: Any) -> None:
 @click.command(cls=NefiaCommand)
 @click.argument("id", shell_complete=task_ids("leased"))
 @_token
-@click.option("--error", metavar="TEXT", help="The reason for the failure.")
-@_duration_option(
-    "--retry-after", "The delay before the next attempt. By default, 10s at first, then minutes."
-)
+@field_option(api.QueueFail, "error", metavar="TEXT")
+@field_option(api.QueueFail, "retry_after")
 @changing
 @pass_setup
 def fail(setup: Setup, /, **params: Any) -> None:
@@ -312,9 +289,9 @@ def show_one(setup: Setup, /, **params: Any) -> None:
 
 
 @click.command("list", cls=NefiaCommand)
-@click.option("--queue", shell_complete=queue_names, help="Only tasks in this queue.")
-@click.option("--state", type=click.Choice(get_args(api.State)), help="Only tasks in this state.")
-@click.option("--host", help="Only tasks for this host.")
+@field_option(api.QueueList, "queue", shell_complete=queue_names)
+@field_option(api.QueueList, "state", type=click.Choice(get_args(api.State)))
+@field_option(api.QueueList, "host")
 @click.option(
     "--failed",
     is_flag=True,
@@ -354,7 +331,7 @@ def _show_page(page: api.TaskPage) -> None:
 
 
 @click.command(cls=NefiaCommand)
-@click.option("--queue", shell_complete=queue_names, help="Only this queue.")
+@field_option(api.QueueStats, "queue", shell_complete=queue_names)
 @reading_state
 @pass_setup
 def stats(setup: Setup, /, **params: Any) -> None:

@@ -17,9 +17,10 @@ from msgspec import convert
 from msgspec.structs import replace
 
 from nefia.api import queue as api
-from nefia.api.values import MAX_ATTEMPTS, MAX_PRIORITY, Duration, Json
+from nefia.api.values import Duration, Json
 from nefia.base.errors import Conflict
 from nefia.cli.completion import queue_names
+from nefia.cli.field_options import field_option
 from nefia.cli.framework import NefiaCommand, Setup, given, pass_setup
 from nefia.cli.options import api_duration, changing, json_value
 from nefia.cli.output import note, show
@@ -76,31 +77,12 @@ def _once(_: click.Context, __: click.Parameter, values: tuple[str, ...]) -> str
     help="Push several tasks: a JSON list of objects with payload, queue and so on, or - for "
     "stdin.",
 )
-@click.option(
-    "--queue", shell_complete=queue_names, help='The queue\'s name. By default, "default".'
-)
-@click.option("--host", multiple=True, callback=_once, help="The host that the task is for.")
-@click.option(
-    "--priority",
-    type=int,
-    help=f"Tasks with a higher priority are claimed first. From -{MAX_PRIORITY} to {MAX_PRIORITY}.",
-)
-@click.option(
-    "--delay",
-    metavar="DURATION",
-    callback=api_duration,
-    help="How long the task waits before it can be claimed.",
-)
-@click.option(
-    "--key",
-    help="A deduplication key: a second push with it changes nothing, and fails if it has another "
-    "payload or host.",
-)
-@click.option(
-    "--max-attempts",
-    type=int,
-    help=f"The task is dead after this many attempts. From 1 to {MAX_ATTEMPTS}.",
-)
+@field_option(api.QueuePush, "queue", shell_complete=queue_names, note='By default, "default".')
+@field_option(api.QueuePush, "host", multiple=True, callback=_once)
+@field_option(api.QueuePush, "priority")
+@field_option(api.QueuePush, "delay")
+@field_option(api.QueuePush, "key")
+@field_option(api.QueuePush, "max_attempts")
 @click.option(
     "--hosts",
     metavar="HOST,...",

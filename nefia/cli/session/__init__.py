@@ -14,6 +14,7 @@ from nefia.api.sessions import (
     SessionUpdate,
 )
 from nefia.base.errors import NefiaError
+from nefia.cli.field_options import field_option
 from nefia.cli.framework import Group, Setup, given, pass_setup
 from nefia.cli.options import changing, reading_state, timeout_option
 from nefia.cli.output import show, show_data, show_error, show_record, show_records
@@ -51,13 +52,11 @@ labels_option = click.option(
 
 
 @session.command("open")
-@click.option("--host", required=True, help="The host that the session is on.")
-@click.option(
-    "--root", help="The directory in which the session begins, unless --cwd names another."
-)
-@click.option("--cwd", help="The session's working directory.")
-@click.option("--user", help="The user to log in as.")
-@click.option("--shell", help="The session's shell. By default, the user's login shell.")
+@field_option(SessionOpen, "host")
+@field_option(SessionOpen, "root")
+@field_option(SessionOpen, "cwd")
+@field_option(SessionOpen, "user")
+@field_option(SessionOpen, "shell")
 @labels_option
 @changing
 @pass_setup
@@ -106,7 +105,7 @@ def show_one(setup: Setup, /, **params: Any) -> None:
 
 
 @session.command("list")
-@click.option("--host", help="Only sessions on this host.")
+@field_option(SessionList, "host")
 @click.option("--limit", type=int, help=f"Show at most this many sessions. {LIMIT_RANGE}")
 @click.option("--cursor", help="Continue after the previous page, with the cursor that it printed.")
 @reading_state
@@ -132,7 +131,7 @@ def _show_page(page: SessionPage) -> None:
 
 @session.command()
 @click.argument("id")
-@click.option("--cwd", help="The session's working directory.")
+@field_option(SessionUpdate, "cwd")
 @labels_option
 @changing
 @pass_setup

@@ -3,6 +3,7 @@
 import click
 
 from nefia.api.hub.acme import RenewPortalCertificate
+from nefia.cli.field_options import field_option
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.hub.tunnel.requests import send
 from nefia.cli.options import timeout_option
@@ -10,7 +11,7 @@ from nefia.cli.output import show
 
 
 @click.command(cls=NefiaCommand)
-@click.option("--new-account", is_flag=True, help="Also replace the key of the account at the CA.")
+@field_option(RenewPortalCertificate, "new_account")
 @timeout_option
 @pass_setup
 def renew(setup: Setup, new_account: bool) -> None:

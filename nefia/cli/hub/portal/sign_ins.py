@@ -7,8 +7,9 @@ import click
 from nefia.api.hub import grants as api
 from nefia.api.values import MAX_PAGE_RECORDS, Duration
 from nefia.base.errors import NotFound
+from nefia.cli.field_options import field_option
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
-from nefia.cli.hub.tunnel.options import valid_option
+from nefia.cli.hub.tunnel.options import with_days
 from nefia.cli.hub.tunnel.requests import PORTAL_DOWN, send
 from nefia.cli.options import changing, reading_state, timeout_option
 from nefia.cli.output import note, show, show_data, show_records
@@ -17,8 +18,8 @@ from nefia.cli.paging import all_pages
 
 @click.command(cls=NefiaCommand)
 @click.argument("name", default="")
-@click.option("--passkey", is_flag=True, help="The link can enrol a passkey, for later sign-ins.")
-@valid_option("15 minutes")
+@field_option(api.SignInLink, "passkey")
+@field_option(api.SignInLink, "valid", callback=with_days)
 @timeout_option
 @pass_setup
 def login(setup: Setup, name: str, valid: Duration | None, passkey: bool) -> None:

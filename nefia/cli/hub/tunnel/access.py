@@ -13,6 +13,7 @@ from nefia.api.values import MAX_PAGE_RECORDS
 from nefia.base.errors import NefiaError
 from nefia.base.text import listed
 from nefia.cli.confirmation import confirm
+from nefia.cli.field_options import field_option
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.hub.regrouping import dry_run_option
 from nefia.cli.hub.tunnel import access_output
@@ -84,14 +85,9 @@ def who(setup: Setup, target: str, port: tuple[str, ...] | None, service: str) -
 @click.argument("to", nargs=-1, required=True, metavar="TARGET...")
 @port_option
 @list_option("--except", "TARGET", str, "Close these addresses, networks or names to the group.")
-@click.option("--reset-exceptions", is_flag=True, help="Drop the earlier exceptions of this rule.")
-@click.option("--comment", default="", metavar="TEXT", help="Why the rule is there.")
-@click.option(
-    "--default",
-    default="",
-    metavar="any|none|group:NAME",
-    help="What peers without a group may reach. The first rule needs it if there are some.",
-)
+@field_option(api.AccessAllow, "reset_exceptions")
+@field_option(api.AccessAllow, "comment", default="", metavar="TEXT")
+@field_option(api.AccessAllow, "default", default="", metavar="any|none|group:NAME")
 @service_option
 @yes_option
 @dry_run_option

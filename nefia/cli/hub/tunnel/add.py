@@ -13,12 +13,13 @@ from nefia.api.sockets import MAX_LINE_BYTES
 from nefia.base.encodings import decode_text
 from nefia.base.errors import Conflict, InvalidArgument
 from nefia.base.secret_files import UnusableFile, read_file, why_unusable
+from nefia.cli.field_options import field_option
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup, with_retries
 from nefia.cli.hub.tunnel.checks import check_name_servers
 from nefia.cli.hub.tunnel.handout import Handout
 from nefia.cli.hub.tunnel.options import (
-    holder_options,
     key_options,
+    namesake_option,
     peer_argument,
     peer_options,
     service_option,
@@ -45,7 +46,8 @@ lazy from nefia.tls.tunnel_keys import public_key_of
 @click.command(cls=NefiaCommand)
 @click.argument("name")
 @service_option
-@holder_options
+@field_option(api.TunnelAdd, "person", default="", metavar="WHO")
+@namesake_option
 @key_options
 @settings(api.PeerSetting, peer_options)
 @if_needed_option

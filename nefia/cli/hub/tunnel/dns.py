@@ -11,6 +11,7 @@ from nefia.api.hub.access import AccessAllow, AccessShow, is_name
 from nefia.api.hub.access_policy import WrittenRule
 from nefia.base.errors import InvalidArgument, NefiaError, ServiceFailed
 from nefia.cli.confirmation import confirm
+from nefia.cli.field_options import field_option
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.hub.tunnel.access_output import lines_for_file
 from nefia.cli.hub.tunnel.checks import check_name_servers
@@ -59,21 +60,12 @@ def _forwards(
     callback=_forwards,
     help="Ask these for one domain instead. DOMAIN= ends that.",
 )
-@click.option(
-    "--domain",
-    default="",
-    metavar="DOMAIN",
-    help=f"An unused domain for the devices' names. At first it is {api.DEFAULT_DOMAIN}.",
-)
+@field_option(api.DnsOn, "domain", default="", metavar="DOMAIN")
 @list_option("--allow", "GROUPS", as_stored, "Add the access rules that let these groups ask.")
 @list_option(
     "--without", "GROUPS", as_stored, "All groups whose new files do not name the hub, or ''."
 )
-@click.option(
-    "--force",
-    is_flag=True,
-    help="Accept an upstream that is silent or has lost the internet, or a domain in use.",
-)
+@field_option(api.DnsOn, "force")
 @service_option
 @changing
 @pass_setup

@@ -8,14 +8,15 @@ from nefia.api.hub import grants as api
 from nefia.api.hub.tunnels import PeerSetting
 from nefia.api.values import MAX_PAGE_RECORDS
 from nefia.base.errors import NotFound
+from nefia.cli.field_options import field_option
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.hub.regrouping import note_regroupings
 from nefia.cli.hub.tunnel.options import (
-    holder_options,
+    namesake_option,
     profile_options,
     service_option,
     settings,
-    valid_option,
+    with_days,
 )
 from nefia.cli.hub.tunnel.requests import PORTAL_DOWN, send
 from nefia.cli.options import changing, reading_state, timeout_option
@@ -26,8 +27,9 @@ from nefia.cli.paging import all_pages
 @click.command(cls=NefiaCommand)
 @click.argument("name")
 @service_option
-@valid_option("a day")
-@holder_options
+@field_option(api.TunnelInvite, "valid", callback=with_days)
+@field_option(api.TunnelInvite, "person", default="", metavar="WHO")
+@namesake_option
 @settings(PeerSetting, profile_options)
 @timeout_option
 @pass_setup

@@ -10,6 +10,7 @@ from nefia.api.hub import connection_log as api
 from nefia.api.values import LONG_PAGE_RECORDS, Duration
 from nefia.base.text import format_days, quoted
 from nefia.cli.confirmation import confirm
+from nefia.cli.field_options import field_option
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.hub.tunnel.options import service_option, with_days
 from nefia.cli.options import changing, reading_state, yes_option
@@ -42,16 +43,11 @@ def _instant(text: str, time_of_a_day: time) -> str:
 
 @log.command()
 @click.argument("device", default="", metavar="[DEVICE]")
-@click.option("--person", default="", metavar="WHO", help="Only this person's devices.")
-@click.option(
-    "--search",
-    default="",
-    metavar="TEXT",
-    help="Only entries with this address, or with this text in a name.",
-)
+@field_option(api.LogShow, "person", default="", metavar="WHO")
+@field_option(api.LogShow, "search", default="", metavar="TEXT")
 @click.option("--at", metavar="TIME", help="Only who was connected on this day, or at this time.")
-@click.option("--since", metavar="TIME", help="Only who was connected then or later.")
-@click.option("--until", metavar="TIME", help="Only who was connected then or earlier.")
+@field_option(api.LogShow, "since", metavar="TIME")
+@field_option(api.LogShow, "until", metavar="TIME")
 @service_option
 @reading_state
 @pass_setup

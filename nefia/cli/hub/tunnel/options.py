@@ -12,17 +12,14 @@ from nefia.api.hub import tunnels as api
 from nefia.api.hub.plain_settings import PLAIN_SETTINGS
 from nefia.api.values import Duration
 from nefia.cli.completion import peer_names, service_names
+from nefia.cli.field_options import field_option
 from nefia.cli.options import api_duration
 from nefia.config.tunnel.client_routes import EVERYTHING
 
 NEVER = "never"
 
-service_option = click.option(
-    "--service",
-    default="",
-    metavar="NAME",
-    shell_complete=service_names,
-    help="The tunnel, if there are several.",
+service_option = field_option(
+    api.TunnelShow, "service", default="", metavar="NAME", shell_complete=service_names
 )
 peer_argument = click.argument("name", shell_complete=peer_names)
 
@@ -75,11 +72,6 @@ def period_option[F: Callable[..., Any]](name: str, meaning: str) -> Callable[[F
         return NEVER if text == NEVER else with_days(context, option, text)
 
     return click.option(name, metavar="DURATION", callback=value, help=meaning)
-
-
-def valid_option[F: Callable[..., Any]](default: str) -> Callable[[F], F]:
-    meaning = f"How long the link works, instead of {default}."
-    return click.option("--valid", metavar="DURATION", callback=with_days, help=meaning)
 
 
 def settings[F: Callable[..., Any]](
@@ -144,22 +136,7 @@ _client_options = _all_of(
     ),
 )
 
-namesake_option = click.option(
-    "--namesake",
-    "is_namesake",
-    is_flag=True,
-    help="A new --owner is somebody else than the people with a similar name.",
-)
-
-holder_options = _all_of(
-    click.option(
-        "--person",
-        default="",
-        metavar="WHO",
-        help="Whose device it is: an id, a name or a subject.",
-    ),
-    namesake_option,
-)
+namesake_option = field_option(api.TunnelAdd, "is_namesake", "--namesake")
 
 profile_options = _all_of(
     period_option("--expires", "The peer expires after this long, such as 8h or 30d, or never."),

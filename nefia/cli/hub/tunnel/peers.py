@@ -1,12 +1,13 @@
 """The commands that list, remove, disable and enable peers."""
 
-from typing import Any, get_args
+from typing import Any
 
 import click
 
 from nefia.api.hub import tunnels as api
 from nefia.api.values import MAX_PAGE_RECORDS
 from nefia.base.text import format_size
+from nefia.cli.field_options import field_option
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.hub.tunnel.options import peer_argument, service_option, with_days
 from nefia.cli.hub.tunnel.requests import note_warnings, require_in_effect
@@ -27,7 +28,7 @@ from nefia.client.admin_client import Answer
 @click.command(cls=NefiaCommand)
 @peer_argument
 @service_option
-@click.option("--force", is_flag=True, help="Revoke even a key that the leader does not know.")
+@field_option(api.TunnelRemove, "force")
 @changing
 @pass_setup
 def remove(setup: Setup, /, **params: Any) -> None:
@@ -85,24 +86,15 @@ def _show_changed(setup: Setup, answer: Answer[api.PeerResult], state: str, more
 @click.command("list", cls=NefiaCommand)
 @click.argument("search", default="")
 @service_option
-@click.option("--owner", default="", metavar="TEXT", help="Only the peers of this owner.")
-@click.option("--group", default="", metavar="NAME", help="Only the peers in this group.")
-@click.option(
-    "--state", type=click.Choice(get_args(api.StateName)), help="Only peers in this state."
-)
-@click.option(
-    "--expires-within",
-    metavar="DURATION",
-    callback=with_days,
-    help="Only the peers that will expire within this time, such as 7d.",
-)
-@click.option(
-    "--connected", is_flag=True, help="Only peers with a handshake in the last 3 minutes."
-)
-@click.option("--never-used", is_flag=True, help="Only peers that have never had a handshake.")
-@click.option("--sort", "order", type=click.Choice(get_args(api.Order)), help="Lowest first.")
-@click.option("--outdated", is_flag=True, help="Only peers whose file has outdated settings.")
-@click.option("--removed", is_flag=True, help="Also list removed peers.")
+@field_option(api.TunnelList, "owner", default="", metavar="TEXT")
+@field_option(api.TunnelList, "group", default="", metavar="NAME")
+@field_option(api.TunnelList, "state")
+@field_option(api.TunnelList, "expires_within", callback=with_days)
+@field_option(api.TunnelList, "connected")
+@field_option(api.TunnelList, "never_used")
+@field_option(api.TunnelList, "order", "--sort")
+@field_option(api.TunnelList, "outdated")
+@field_option(api.TunnelList, "removed")
 @reading_state
 @pass_setup
 def list_peers(setup: Setup, /, **filters: Any) -> None:

@@ -7,8 +7,9 @@ from nefia.api.hub.tunnels import Peer, TunnelList
 from nefia.api.values import MAX_PAGE_RECORDS, Duration
 from nefia.base.errors import Conflict, NotFound
 from nefia.cli.completion import peer_names
+from nefia.cli.field_options import field_option
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
-from nefia.cli.hub.tunnel.options import service_option, valid_option
+from nefia.cli.hub.tunnel.options import service_option, with_days
 from nefia.cli.hub.tunnel.requests import PORTAL_DOWN, require_in_effect, send
 from nefia.cli.options import timeout_option
 from nefia.cli.output import is_data, line, note, show, show_data
@@ -18,8 +19,8 @@ from nefia.cli.paging import all_pages
 @click.command(cls=NefiaCommand)
 @click.argument("name", required=False, shell_complete=peer_names)
 @service_option
-@valid_option("a day")
-@click.option("--lost", is_flag=True, help="Revoke its old key now, not when the link is used.")
+@field_option(api.TunnelReissue, "valid", callback=with_days)
+@field_option(api.TunnelReissue, "lost")
 @click.option("--outdated", is_flag=True, help="Make one for each device with an outdated file.")
 @timeout_option
 @pass_setup

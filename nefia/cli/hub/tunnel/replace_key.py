@@ -17,6 +17,7 @@ from nefia.api.hub.lost_machine import KeyInUse, TunnelPrepareKey, TunnelReseal
 from nefia.base.atomic_files import write_atomically
 from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, Permission
 from nefia.cli.confirmation import confirm
+from nefia.cli.field_options import field_option
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup, with_retries
 from nefia.cli.hub.tunnel.options import service_option
 from nefia.cli.hub.tunnel.requests import send
@@ -33,7 +34,7 @@ lazy from nefia.tls.tunnel_keys import new_private_key, public_key_of
 @click.command(cls=NefiaCommand)
 @service_option
 @yes_option
-@click.option("--dry-run", is_flag=True, help="Only say what a new key would mean.")
+@field_option(TunnelPrepareKey, "dry_run")
 @click.option("--resume", is_flag=True, help="Finish an interrupted run. It makes no new key.")
 @pass_setup
 def replace_key(setup: Setup, service: str, yes: bool, dry_run: bool, resume: bool) -> None:

@@ -8,6 +8,7 @@ from msgspec import to_builtins
 from nefia.api.hub import tunnels as api
 from nefia.api.hub.plain_settings import plain_settings
 from nefia.base.text import format_days, ip_of
+from nefia.cli.field_options import field_option
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.hub.regrouping import (
     DRY_RUN,
@@ -78,8 +79,8 @@ def _described(peer: api.Peer) -> str:
     peer_options,
     unset="Delete this setting. The tunnel's default then applies, except for expires.",
 )
-@click.option("--renews", is_flag=True, help="Its person's sign-ins set its expiry again.")
-@click.option("--file-updated", is_flag=True, help="Its file was corrected, and is not outdated.")
+@field_option(api.TunnelSet, "renews")
+@field_option(api.TunnelSet, "file_updated")
 @keep_key_option
 @end_key_option
 @namesake_option
