@@ -37,7 +37,7 @@ from nefia.portal import (
 from nefia.portal.daemon import Daemon, over_socket
 from nefia.portal.middleware import Checked
 from nefia.portal.settings import Settings
-from nefia.portal.site import SIGN_IN, Problem, Site
+from nefia.portal.site import SIGN_IN, Problem, Site, Stale
 from nefia.portal.visit import signed
 
 _log = structlog.get_logger()
@@ -122,7 +122,7 @@ def create_app(settings: Settings, daemon: Daemon | None = None) -> ASGIApp:
 
         routes += openid_routes.routes(site, settings.openid)
     explain = partial(_explain, site)
-    handlers = dict.fromkeys((Problem, NefiaError, HTTPException, Exception), explain)
+    handlers = dict.fromkeys((Problem, Stale, NefiaError, HTTPException, Exception), explain)
     app = Starlette(routes=routes, exception_handlers=handlers)
     # Behind a proxy, such a redirect would lead to plain HTTP.
     app.router.redirect_slashes = False
@@ -133,6 +133,8 @@ async def _explain(site: Site, request: Request, error: Exception) -> Response:
     match error:
         case Problem():
             return site.problem(request, error.status, error.title, error.text)
+        case Stale():
+            return site.redirect(error.back, words.stale(error.what), "bad")
         case HTTPException():
             text = "Check the address. If it is a link that you were sent, copy all of it."
             return site.problem(request, error.status_code, "There is no such page", text)

@@ -30,7 +30,8 @@ async def _take(visit: Visit, *, assigns: bool) -> Response:
     # The first dry run finds the machines, and the second has the options for them.
     ending = tuple(replace(each, end_key=True) for each in listed)
     first = await visit.site.ask(api.PortalAssignMany(visit.secret, ending, dry_run=True))
-    leavers = gains.leavers_among(each.handover for each in first.results)
+    shown = [(it.public_key, it.person_id, it.after and it.after.group) for it in first.results]
+    leavers = gains.leavers_among([each.handover for each in first.results], shown)
     has_answer = assigns and visit.form["leavers"] == leavers
     in_use = [it.device for it in first.results if it.handover and it.handover.needs_choice]
     keeps = not (has_answer and visit.form["in_use"] == "end")

@@ -20,6 +20,7 @@ from nefia.api.values import Duration
 from nefia.base.errors import InvalidArgument, NefiaError, NotFound
 from nefia.base.text import MAX_PEER_NAME_CHARACTERS
 from nefia.portal import gains, handout, words
+from nefia.portal.site import Stale
 from nefia.portal.visit import PAGE_ROWS, Visit
 
 RENEWAL_DAYS = ("1", "7", "30", "90", "365")
@@ -86,13 +87,16 @@ async def add_mine(visit: Visit) -> Response:
 
 
 async def rotate(visit: Visit) -> Response:
-    device = (await _shown(visit)).device
-    name = device.peer.name
     with words.mistakes() as wrong:
         if visit.submitted:
-            keys = _keys(visit, name)
-            return await _hand_out(visit, api.PortalRotate(visit.secret, name, keys.public), keys)
-    return visit.seeded_page("rotate", wrong, device=device)
+            key = _seen_key(visit)
+            keys = _keys(visit, key)
+            request = api.PortalRotate(visit.secret, key, keys.public, keys.retry_secret)
+            try:
+                return await _hand_out(visit, request, keys)
+            except NotFound:
+                raise Stale(_url_of(_name(visit)), words.OTHER_KEY) from None
+    return visit.seeded_page("rotate", wrong, device=(await as_seen(visit)).device)
 
 
 def _keys(visit: Visit, name: str) -> handout.Keys:
@@ -138,23 +142,52 @@ def _name(visit: Visit) -> str:
     return visit.query("name")
 
 
-def _url(device: api.Device) -> str:
-    return f"/device?{urlencode({'name': device.peer.name})}"
+def _url_of(name: str) -> str:
+    return f"/device?{urlencode({'name': name})}"
+
+
+def url(device: api.Device) -> str:
+    return _url_of(device.peer.name)
 
 
 async def _shown(visit: Visit) -> api.DeviceFile:
     return await visit.site.ask(api.PortalShow(visit.secret, _name(visit)))
 
 
+def _seen_key(visit: Visit) -> str:
+    """Return the device's key on the page that had this form or link. A typed address has none."""
+    key = visit.form["key"] or visit.query("key")
+    if visit.submitted and not key:
+        raise Stale(_url_of(_name(visit)), "the portal was upgraded")
+    return key
+
+
+async def as_seen(visit: Visit) -> api.DeviceFile:
+    """Return the device that the visitor has seen. Raises Stale if its key has ended since.
+
+    The name may be a replacement's by now. A change goes by the returned key, so that the state
+    refuses it if that key ends first.
+    """
+    if key := _seen_key(visit):
+        try:
+            return await visit.site.ask(api.PortalShow(visit.secret, key))
+        except NotFound:
+            await visit.refuse_as_stale(_url_of(_name(visit)), words.OTHER_KEY)
+    return await _shown(visit)
+
+
+def _settings(visit: Visit, device: api.Device) -> dict[str, str | None]:
+    """The form shows what is set for the device, and not what it has from its person."""
+    return {"group": device.own_group, "expires": visit.times.for_input(device.own_expires_at)}
+
+
 async def device(visit: Visit) -> Response:
+    shown = await as_seen(visit)
     with words.mistakes() as wrong:
         if visit.submitted:
-            return await _save(visit)
-    shown = await _shown(visit)
+            return await _save(visit, shown.device)
     peer = shown.device.peer
-    # The form shows what is set for the device, and not what it has from its person.
-    expires = visit.times.for_input(shown.device.own_expires_at)
-    form = visit.editor(group=shown.device.own_group, expires=expires)
+    form = visit.editor(**_settings(visit, shown.device))
     person = await _person_of(visit, shown.device) if visit.me.is_admin else None
     known = api.Groups([])
     if visit.me.is_admin:
@@ -184,15 +217,20 @@ async def _person_of(visit: Visit, device: api.Device) -> Person | None:
     return (await visit.site.ask(PortalPerson(device.person, secret=visit.secret))).person
 
 
-async def _save(visit: Visit) -> Response:
+async def _save(visit: Visit, device: api.Device) -> Response:
     given, unset = visit.edits("group", "expires")
+    settings = _settings(visit, device)
+    await visit.require_as_seen(url(device), **{name: settings[name] for name in given})
+    if visit.form["unpin"]:
+        await visit.require_as_seen(url(device), group=device.own_group)
+        unset = (*unset, "group")
     if visit.form["clear_label"]:
         unset = (*unset, "owner")
     # Without a last day of its own, the device of somebody at the provider follows their sign-ins.
-    renews = "expires" in unset and (await _shown(visit)).device.signs_in
+    renews = "expires" in unset and device.signs_in
     request = api.PortalSet(
         visit.secret,
-        _name(visit),
+        device.peer.public_key,
         expires=visit.expires() if given["expires"] else None,
         group=given["group"],
         unset=tuple([each for each in unset if each != "expires" or not renews]),
@@ -200,7 +238,7 @@ async def _save(visit: Visit) -> Response:
     )
     if request.group or "group" in unset:
         preview = await visit.site.ask(replace(request, dry_run=True))
-        if question := await gains.question(visit, preview.regroupings, back=_url(preview.device)):
+        if question := await gains.question(visit, preview.regroupings, back=url(preview.device)):
             return question
     return _done(visit, await visit.change(request), "saved")
 
@@ -208,45 +246,55 @@ async def _save(visit: Visit) -> Response:
 async def renew(visit: Visit) -> Response:
     if visit.form["days"] not in RENEWAL_DAYS:
         raise InvalidArgument("the form offers no such number of days")
+    device = (await as_seen(visit)).device
+    if device.peer.state != "expired":  # A day from now may be less than a colleague has given.
+        await visit.refuse_as_stale(url(device), words.CHANGES["state"])
     expires = Duration(f"{24 * int(visit.form['days'])}h")
-    renewed = await visit.change(api.PortalSet(visit.secret, _name(visit), expires=expires))
-    return _done(visit, renewed, "renewed")
+    request = api.PortalSet(visit.secret, device.peer.public_key, expires=expires)
+    return _done(visit, await visit.change(request), "renewed")
 
 
 async def rename(visit: Visit) -> Response:
+    device = (await as_seen(visit)).device
     with words.mistakes() as wrong:
         if visit.submitted:
-            # By its key, since a retry would not find the old name.
-            key = visit.form["key"]
+            await visit.require_as_seen(url(device), name=device.label)
             name = visit.name(MAX_PEER_NAME_CHARACTERS)
-            renamed = await visit.site.ask(api.PortalRename(visit.secret, key, name))
-            return _done(visit, renamed, "renamed")
-    device = (await _shown(visit)).device
+            request = api.PortalRename(visit.secret, device.peer.public_key, name)
+            return _done(visit, await visit.change(request), "renamed")
     return visit.page("rename", device=device, form=visit.editor(name=device.label), wrong=wrong)
 
 
 async def disable(visit: Visit) -> Response:
     """Only a router gets a question first, since the portal cannot enable it again."""
+    device = (await as_seen(visit)).device
+    is_router = device.locked == "routed"
     if not visit.submitted:
-        device = (await _shown(visit)).device
-        if visit.me.is_admin and device.locked == "routed":
+        if visit.me.is_admin and is_router:
             return visit.page("disable", device=device)
-        return visit.site.redirect(_url(device))
-    changed = await visit.site.ask(api.PortalDisable(visit.secret, _name(visit)))
+        return visit.site.redirect(url(device))
+    if is_router and not visit.form["is_router"]:
+        await visit.refuse_as_stale(url(device), "the device has become a router")
+    changed = await visit.change(api.PortalDisable(visit.secret, device.peer.public_key))
+    if changed.device.peer.state != "disabled":
+        return visit.site.redirect(url(device), words.UNDONE, "bad")
     return _done(visit, changed, "disabled")
 
 
 async def enable(visit: Visit) -> Response:
-    changed = await visit.site.ask(api.PortalEnable(visit.secret, _name(visit)))
+    device = (await as_seen(visit)).device
+    changed = await visit.change(api.PortalEnable(visit.secret, device.peer.public_key))
+    if changed.device.peer.state == "disabled":
+        return visit.site.redirect(url(device), words.UNDONE, "bad")
     return _done(visit, changed, "enabled")
 
 
 async def remove(visit: Visit) -> Response:
     if not visit.submitted:
-        return visit.page("remove", device=(await _shown(visit)).device)
+        return visit.page("remove", device=(await as_seen(visit)).device)
     try:
         # The key names the device that the question was about, even if its name has a new holder.
-        removed = await visit.site.ask(api.PortalRemove(visit.secret, visit.form["key"]))
+        removed = await visit.site.ask(api.PortalRemove(visit.secret, _seen_key(visit)))
     except NotFound:
         notice = "The device was removed already, or has got a new key since you were asked."
         return visit.site.redirect("/", notice, "warn")
@@ -260,7 +308,7 @@ def _done(visit: Visit, changed: api.Changed, done: str) -> Response:
     elif visit.form["list"].startswith("?"):
         to = "/" + visit.form["list"]
     else:
-        to = _url(changed.device)
+        to = url(changed.device)
     notice = f"{changed.device.label} was {done}."
     warnings = [*gains.warnings(changed.regroupings), *changed.warnings]
     return visit.done(to, notice, in_effect=changed.in_effect, warnings=warnings)

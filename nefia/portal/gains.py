@@ -28,10 +28,13 @@ def digest_of(regroupings: Iterable[Regrouping]) -> str:
     return sha256("\n".join(openings).encode()).hexdigest()
 
 
-def leavers_among(handovers: Iterable[Handover | None]) -> str:
-    """Identify whom each of these devices leaves. An answer counts only while that stays so."""
+def leavers_among(handovers: Iterable[Handover | None], shown: Sequence[object]) -> str:
+    """Identify whom each of these devices leaves, and what else the preview has `shown` of them.
+
+    An answer counts only while that stays so.
+    """
     left = [(it.former_person, it.may_be_in_use) if it else None for it in handovers]
-    return sha256(json.dumps(left).encode()).hexdigest()
+    return sha256(json.dumps([left, shown]).encode()).hexdigest()
 
 
 def is_confirmed(visit: Visit, regroupings: Iterable[Regrouping]) -> bool:

@@ -5,13 +5,17 @@ from typing import NamedTuple
 from starlette.responses import Response
 
 from nefia.api.hub import portal as api
+from nefia.api.hub.grants import Invitation
 from nefia.api.values import Duration
 from nefia.portal import words
-from nefia.portal.site import SEED, SIGN_IN, token
+from nefia.portal.site import SIGN_IN, token
 from nefia.portal.visit import PAGE_ROWS, Visit
 
 VALID_DAYS = ("1", "3", "7", "30")
 ACCESS_DAYS = ("1", "7", "30", "90", "180", "365")
+PAGE_RECORDS = 200
+MAX_PAGES = 5
+"""The cluster stores no more open invitations than fit these pages."""
 
 
 class Link(NamedTuple):
@@ -44,12 +48,31 @@ async def invitations(visit: Visit) -> Response:
     return visit.page("invitations", invitations=page.invitations, pages=visit.pages(page.cursor))
 
 
+async def open_invitations(visit: Visit) -> list[Invitation]:
+    found = []
+    cursor = ""
+    for _ in range(MAX_PAGES):
+        page = await visit.site.ask(api.PortalInvitations(visit.secret, PAGE_RECORDS, cursor))
+        found += page.invitations
+        if page.cursor is None:
+            break
+        cursor = page.cursor
+    return found
+
+
 async def revoke(visit: Visit) -> Response:
+    """It goes by the `id`, since a later invitation may have the same name."""
     name = visit.query("name")
-    if not visit.submitted:
-        return visit.page("revoke", name=name)
-    if (await visit.change(api.PortalUninvite(visit.secret, name))).revoked:
-        return visit.site.redirect("/invitations", f"The link for {name} no longer works.")
+    seen = visit.form["id"] or visit.query("id")
+    link = next((it for it in await open_invitations(visit) if it.name == name), None)
+    if link and link.id != seen and (seen or visit.submitted):
+        await visit.refuse_as_stale("/invitations", "another link has taken the place of that one")
+    if link and not visit.submitted:
+        return visit.page("revoke", link=link)
+    if link or await visit.is_repeat():
+        answer = await visit.change(api.PortalUninvite(visit.secret, name))
+        if answer.revoked:
+            return visit.site.redirect("/invitations", f"The link for {name} no longer works.")
     notice = "This invitation was no longer open. If it was used, disable or remove its device."
     return visit.site.redirect("/invitations", notice, "warn")
 
@@ -66,5 +89,6 @@ async def sign_out(visit: Visit) -> Response:
     await visit.site.ask(api.PortalSignOut(visit.secret))
     response = visit.site.redirect("/", "You are signed out.")
     visit.site.delete_cookie(response, SIGN_IN)
-    visit.site.delete_cookie(response, SEED)
+    for name in visit.site.seed_cookies(visit.request):
+        visit.site.delete_cookie(response, name)
     return response

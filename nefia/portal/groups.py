@@ -41,6 +41,9 @@ async def _move(visit: Visit) -> Response:
         raise words.Invalid("group", "Enter the group to move them to.")
     counted = words.count(len(people), "person")
     here = f"/group?{urlencode({'name': visit.query('name')})}"
+    detail = await visit.site.ask(api.PortalGroup(visit.secret, visit.query("name")))
+    if not {*people} <= {each.person.id for each in detail.people}:
+        await visit.refuse_as_stale(here, "somebody whom you have ticked has left this group")
     preview = await visit.site.ask(api.PortalMovePeople(visit.secret, people, to, dry_run=True))
     if not gains.is_confirmed(visit, preview.regroupings) and not await visit.is_repeat():
         return gains.page(visit, f"Move {counted} to {to}?", preview.regroupings, here)

@@ -19,7 +19,7 @@ from starlette.responses import Response
 from nefia.api.hub.access_answers import Advice
 from nefia.api.hub.portal import Handout
 from nefia.portal import downloads
-from nefia.portal.site import SEED, Form, Site, token
+from nefia.portal.site import Form, Site, seed_cookie, token
 from nefia.tls.tunnel_keys import KEY_BYTES, public_key_of
 
 MAX_QR_BYTES = 1_273
@@ -90,5 +90,5 @@ def page(
         reaches_nothing=reaches_nothing,
         all_advice=advice,
     )
-    site.delete_cookie(response, SEED)
+    site.delete_cookie(response, seed_cookie(request, request.state.form["seed_digest"]))
     return response

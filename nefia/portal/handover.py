@@ -1,21 +1,17 @@
 """The pages that give a device to a person or to nobody: first to whom, and then its effect."""
 
-from urllib.parse import urlencode
-
 from msgspec.structs import replace
 from starlette.responses import Response
 
 from nefia.api.hub.people import PortalAssign, PortalPeople, PortalPerson
-from nefia.api.hub.portal import Device, PortalShow, refusal
+from nefia.api.hub.portal import Device
 from nefia.base.errors import Conflict
-from nefia.portal import gains, words
+from nefia.portal import devices, gains, words
 from nefia.portal.visit import PAGE_ROWS, Visit
 
 
 async def assign(visit: Visit) -> Response:
-    if not visit.query("name"):
-        raise refusal("no_such_peer")
-    device = (await visit.site.ask(PortalShow(visit.secret, visit.query("name")))).device
+    device = (await devices.as_seen(visit)).device
     with words.mistakes() as wrong:
         if visit.submitted:
             return await _give(visit, device)
@@ -27,7 +23,7 @@ async def assign(visit: Visit) -> Response:
 
 async def _give(visit: Visit, device: Device) -> Response:
     """First show what the device will reach, and what becomes of its key."""
-    request = PortalAssign(visit.secret, visit.query("name"), visit.form["who"], end_key=True)
+    request = PortalAssign(visit.secret, device.peer.public_key, visit.form["who"], end_key=True)
     try:
         preview = await visit.site.ask(replace(request, dry_run=True))
     except Conflict as error:
@@ -37,7 +33,7 @@ async def _give(visit: Visit, device: Device) -> Response:
         preview = await visit.site.ask(replace(request, dry_run=True))
     handover = preview.handover
     assert handover is not None
-    leavers = gains.leavers_among([handover])
+    leavers = gains.leavers_among([handover], [preview.device.peer.group])
     has_answer = gains.is_confirmed(visit, preview.regroupings) and visit.form["leavers"] == leavers
     if not has_answer and not await visit.is_repeat():
         person = None
@@ -56,7 +52,7 @@ async def _give(visit: Visit, device: Device) -> Response:
         request.keep_key = not request.end_key
     given = await visit.change(request)
     return visit.done(
-        f"/device?{urlencode({'name': given.device.peer.name})}",
+        devices.url(given.device),
         f"{given.device.label} now belongs to {given.device.person_name or 'nobody'}.",
         in_effect=given.in_effect,
         warnings=gains.warnings(given.regroupings),

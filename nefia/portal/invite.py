@@ -8,7 +8,7 @@ from nefia.api.hub import people as api
 from nefia.api.hub.access_answers import Regrouping
 from nefia.base.text import MAX_PEER_NAME_CHARACTERS
 from nefia.portal import gains, grants, words
-from nefia.portal.visit import PAGE_ROWS, Visit
+from nefia.portal.visit import PAGE_ROWS, Visit, fact_of
 
 MAX_NAME_CHARACTERS = 100
 
@@ -48,22 +48,22 @@ async def _device(visit: Visit, detail: api.PersonDetail | None) -> Response:
     """`detail` is None for a new person."""
     person = detail.person if detail else None
     devices = detail.devices if detail else []
+    is_me = person is not None and visit.is_me(person)
+    back = f"/invitations/new?{urlencode(visit.request.query_params)}"
+    facts = await _facts(visit, person)
     with words.mistakes() as wrong:
         if visit.submitted:
+            if not is_me:
+                await visit.require_as_seen(back if person else _search_url(visit), **facts)
             asked = _request(visit, person)
             effects = await _effects(visit, asked, detail)
-            back = f"/invitations/new?{urlencode(visit.request.query_params)}"
             if question := await gains.question(visit, effects, back):
                 return question
             invited = await visit.change(asked)
             changes_person = asked.person_group or asked.person_expires or asked.person_unset
             affected = [each.name for each in devices] if changes_person else []
             return visit.page("invited", invited=invited, affected=affected)
-    form = visit.editor(
-        group=person.group if person else "",
-        expires=visit.times.for_input(person.expires_at) if person else "",
-    )
-    is_me = person is not None and visit.is_me(person)
+    form = visit.editor(**facts)
     if detail and not (visit.form or is_me):
         form["group"] = form["group"] or _shared_group(detail)
     return visit.seeded_page(
@@ -79,6 +79,19 @@ async def _device(visit: Visit, detail: api.PersonDetail | None) -> Response:
         valid=grants.VALID_DAYS,
         lasts=grants.ACCESS_DAYS,
     )
+
+
+def _search_url(visit: Visit) -> str:
+    return f"/invitations/new?{urlencode({'search': _typed_name(visit.query('new'))})}"
+
+
+async def _facts(visit: Visit, person: api.Person | None) -> dict[str, str | None]:
+    """Return what binds the invited device. A new person must not turn out to be a colleague's."""
+    if person:
+        return {"group": person.group, "expires": visit.times.for_input(person.expires_at)}
+    name = _typed_name(visit.query("new"))
+    page = await visit.site.ask(api.PortalPeople(name, None, PAGE_ROWS, secret=visit.secret))
+    return {"namesakes": fact_of(it.id for it in page.people if name in (it.name, it.subject))}
 
 
 async def _effects(

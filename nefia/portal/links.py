@@ -32,7 +32,7 @@ async def invitation(site: Site, request: Request) -> Response:
     if status.state == "open":
         code = 422 if wrong else 200
         return site.seeded_page(request, "invitation", code, invitation=status, wrong=wrong)
-    seed_digest = site.seed_digest(request) if status.state == "used" else ""
+    seed_digest = site.seed_digest_of_link(request) if status.state == "used" else ""
     return site.page(request, "used", 410, state=status.state, seed_digest=seed_digest)
 
 

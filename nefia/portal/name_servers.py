@@ -6,27 +6,33 @@ from nefia.api.hub.name_servers import NameServers, PortalNameServers, PortalSet
 from nefia.api.hub.tunnels import MAX_DNS
 from nefia.base.errors import InvalidArgument
 from nefia.portal import words
-from nefia.portal.site import Form
+from nefia.portal.site import Stale
 from nefia.portal.visit import Visit
 
 
 async def name_servers(visit: Visit) -> Response:
+    stored = await visit.site.ask(PortalNameServers(visit.secret))
     with words.mistakes() as wrong:
         if visit.submitted:
+            if stored.dns not in (_listed(visit.form["old_dns"]), _listed(visit.form["dns"])):
+                raise Stale("/name-servers", "the name servers have changed")
             if (await _save(visit)).warnings:
                 notice = "Saved, but new files would not work yet."
                 return visit.site.redirect("/name-servers", notice, "warn")
             notice = "Saved. Each device needs a new file to use these name servers."
             return visit.site.redirect("/invitations/outdated", notice)
-    stored = await visit.site.ask(PortalNameServers(visit.secret))
-    form = visit.form or Form(dns=", ".join(stored.dns))
+    form = visit.editor(dns=", ".join(stored.dns))
     return visit.page(
         "name_servers", wrong=wrong, form=form, all_advice=stored.advice, hub=stored.hub
     )
 
 
+def _listed(text: str) -> tuple[str, ...]:
+    return tuple(text.replace(",", " ").split())
+
+
 async def _save(visit: Visit) -> NameServers:
-    typed = tuple(visit.form["dns"].replace(",", " ").split())
+    typed = _listed(visit.form["dns"])
     try:
         return await visit.site.ask(PortalSetNameServers(visit.secret, typed))
     except InvalidArgument:

@@ -1,6 +1,7 @@
 """The pages on which administrators see people, set what binds them, and end their access."""
 
 import re
+from contextlib import suppress
 from typing import Any
 from urllib.parse import urlencode
 
@@ -10,9 +11,12 @@ from starlette.responses import Response
 from nefia.api.hub import people as api
 from nefia.api.hub.audit import PortalAccess
 from nefia.api.hub.portal import PortalGroups, refusal
+from nefia.base.errors import NotFound
 from nefia.base.text import listed
 from nefia.portal import gains, words
-from nefia.portal.visit import PAGE_ROWS, Visit
+from nefia.portal.visit import PAGE_ROWS, Visit, fact_of
+
+SUSPENDED = ("suspended", "deleted")
 
 
 async def people(visit: Visit) -> Response:
@@ -48,23 +52,37 @@ async def person(visit: Visit) -> Response:
     detail = await _detail(visit)
     it = detail.person
     known = await visit.site.ask(PortalGroups(visit.secret))
-    limit = "" if it.device_limit is None else str(it.device_limit)
     return visit.page(
         "person",
         detail=detail,
         is_me=visit.is_me(it),
         default=(await visit.site.ask(PortalAccess(visit.secret))).default,
-        form=visit.editor(
-            group=it.group, expires=visit.times.for_input(it.expires_at), device_limit=limit
-        ),
+        form=visit.editor(**_settings(visit, it), **_standing(detail)),
         groups=known.groups,
         with_access=known.with_access,
         wrong=wrong,
     )
 
 
+def _settings(visit: Visit, person: api.Person) -> dict[str, str | None]:
+    return {
+        "group": person.group,
+        "expires": visit.times.for_input(person.expires_at),
+        "device_limit": "" if person.device_limit is None else str(person.device_limit),
+    }
+
+
+def _standing(detail: api.PersonDetail) -> dict[str, str]:
+    """Return the facts on which one decides to bring a person's devices back, or to end them."""
+    keys = [each.public_key for each in detail.devices]
+    return {"state": detail.person.state, "devices": fact_of(keys)}
+
+
 async def _save(visit: Visit) -> Response:
     given, unset = visit.edits("group", "expires", "device_limit")
+    person = (await _detail(visit)).person
+    settings = _settings(visit, person)
+    await visit.require_as_seen(_url(person), **{name: settings[name] for name in given})
     limit = given["device_limit"]
     if limit and not re.fullmatch("[0-9]{1,2}|100", limit):
         raise words.Invalid("device_limit", "Enter a number from 0 to 100.")
@@ -84,34 +102,42 @@ async def _save(visit: Visit) -> Response:
 
 
 async def suspend(visit: Visit) -> Response:
+    """It is never stale. Whatever a leaver has got since the question must end too."""
     if not visit.submitted:
-        return await _question(visit, "suspend_person")
-    detail = await visit.site.ask(api.PortalSuspendPerson(_who(visit), secret=visit.secret))
+        return _question(visit, "suspend_person", await _detail(visit))
+    detail = await visit.change(api.PortalSuspendPerson(_who(visit), secret=visit.secret))
     return _shut_out(visit, detail, "is suspended")
 
 
 async def resume(visit: Visit) -> Response:
-    detail = await visit.site.ask(api.PortalResumePerson(_who(visit), secret=visit.secret))
+    detail = await _detail(visit)
+    await visit.require_as_seen(_url(detail.person), **_standing(detail))
+    detail = await visit.change(api.PortalResumePerson(_who(visit), secret=visit.secret))
+    if detail.person.state in SUSPENDED:
+        return visit.site.redirect(_url(detail.person), words.UNDONE, "bad")
     return _done(visit, detail, "is no longer suspended")
 
 
 async def remove(visit: Visit) -> Response:
+    detail = await _detail(visit)
     if not visit.submitted:
-        return await _question(visit, "remove_person")
-    detail = await visit.site.ask(api.PortalRemovePerson(_who(visit), secret=visit.secret))
+        return _question(visit, "remove_person", detail, form=visit.editor(**_standing(detail)))
+    await visit.require_as_seen(_url(detail.person), **_standing(detail))
+    detail = await visit.change(api.PortalRemovePerson(_who(visit), secret=visit.secret))
     return _shut_out(visit, detail, "is suspended, and has no devices left")
 
 
 async def rename(visit: Visit) -> Response:
+    person = (await _detail(visit)).person
     with words.mistakes() as wrong:
         if visit.submitted:
+            await visit.require_as_seen(_url(person), name=person.name)
             is_namesake = bool(visit.form["namesake"])
             keep_key = bool(visit.form["keep_key"])
             asked = api.PortalRenamePerson(
                 _who(visit), _name(visit), is_namesake, keep_key, secret=visit.secret
             )
             return _done(visit, await visit.change(asked), "was renamed")
-    person = (await _detail(visit)).person
     return visit.page(
         "rename_person", person=person, form=visit.editor(name=person.name), wrong=wrong
     )
@@ -120,13 +146,22 @@ async def rename(visit: Visit) -> Response:
 async def delete(visit: Visit) -> Response:
     with words.mistakes() as wrong:
         if visit.submitted:
+            with suppress(NotFound):  # A repeat does not find a guest whom it has deleted.
+                detail = await _detail(visit)
+                await visit.require_as_seen(_url(detail.person), **_what_ends(detail))
             detail = await visit.change(api.PortalDeletePerson(_who(visit), secret=visit.secret))
             return visit.site.redirect("/people", f"{detail.person.name} was deleted.")
-    return await _question(visit, "delete_person", wrong=wrong)
-
-
-async def _question(visit: Visit, template: str, **more: Any) -> Response:
     detail = await _detail(visit)
+    form = visit.editor(**_what_ends(detail))
+    return _question(visit, "delete_person", detail, form=form, wrong=wrong)
+
+
+def _what_ends(detail: api.PersonDetail) -> dict[str, str]:
+    """The state decides whether a deleted guest is forgotten, or stays refused."""
+    return {"state": detail.person.state, "invitations": fact_of(detail.invitations)}
+
+
+def _question(visit: Visit, template: str, detail: api.PersonDetail, **more: Any) -> Response:
     return visit.page(template, person=detail.person, detail=detail, **more)
 
 
@@ -153,6 +188,8 @@ def _url(person: api.Person) -> str:
 
 def _shut_out(visit: Visit, leaver: api.PersonDetail, done: str) -> Response:
     """Report no success while a device that may be the leaver's works. Their page lists those."""
+    if leaver.person.state not in SUSPENDED:
+        return visit.site.redirect(_url(leaver.person), words.UNDONE, "bad")
     if not leaver.left_open:
         return _done(visit, leaver, done)
     notice = f"{leaver.person.name} is suspended, but may still have one of the devices below."

@@ -6,42 +6,48 @@ With such a one-time link, a device's owner gets a new key and a new WireGuard f
 
 from collections.abc import Iterable
 
+from msgspec.structs import replace
 from starlette.responses import Response
 
 from nefia.api.hub import portal as api
 from nefia.api.hub.grants import Invited
 from nefia.base.errors import NefiaError
-from nefia.portal import downloads, grants, words
+from nefia.portal import devices, downloads, grants, words
 from nefia.portal.visit import Visit
 
 MAX_AT_ONCE = 100
 PAGE_RECORDS = 200
 MAX_PAGES = 25
-"""The most pages of devices or invitations that one request goes through."""
+"""The most pages of devices that one request goes through."""
+HAS_LINK = "It has an open link already."
 
 
 async def reissue(visit: Visit) -> Response:
     if not visit.me.is_admin:
         raise api.refusal("not_allowed")
-    if not visit.query("name"):
-        raise api.refusal("no_such_peer")
-    device = (await visit.site.ask(api.PortalShow(visit.secret, visit.query("name")))).device
+    shown = await devices.as_seen(visit)
+    device = shown.device
     lost = bool(visit.query("lost"))
+    link = "open" if shown.link_expires_at else ""
     with words.mistakes() as wrong:
         if visit.submitted:
-            # By its name, since a retry would not find the key of a lost device.
-            invited = await visit.site.ask(_request(visit, device.peer.name, lost=lost))
+            if not lost:  # No colleague's link may keep a lost key working.
+                await visit.require_as_seen(devices.url(device), link=link)
+            request = _request(visit, visit.form["key"], lost=lost)
+            invited = await visit.change(replace(request, name=device.peer.public_key))
             return visit.page(
                 "invited", invited=invited, lost=lost or device.is_lost or device.needs_file
             )
-    return visit.seeded_page("reissue", wrong, device=device, lost=lost, valid=grants.VALID_DAYS)
+    form = visit.editor(link=link)
+    valid = grants.VALID_DAYS
+    return visit.seeded_page("reissue", wrong, form=form, device=device, lost=lost, valid=valid)
 
 
-def _request(visit: Visit, device: str, *, lost: bool = False) -> api.PortalReissue:
+def _request(visit: Visit, key: str, *, lost: bool = False) -> api.PortalReissue:
     valid = grants.days(visit, "valid", grants.VALID_DAYS)
     # With the secret of an ordinary link, the daemon would take it for a retry, and revoke nothing.
-    secret = grants.link_secret(visit, f"lost {device}" if lost else device)
-    return api.PortalReissue(visit.secret, device, valid, lost, secret)
+    secret = grants.link_secret(visit, f"lost {key}" if lost else key)
+    return api.PortalReissue(visit.secret, key, valid, lost, secret)
 
 
 async def outdated(visit: Visit) -> Response:
@@ -69,7 +75,7 @@ async def outdated(visit: Visit) -> Response:
 
 def _why_skipped(device: api.Device, linked: set[str | None]) -> str:
     if device.peer.public_key in linked:
-        return "It has an open link already."
+        return HAS_LINK
     if device.locked:
         return words.refusal(device.locked)
     if device.peer.state in ("disabled", "expired"):
@@ -78,28 +84,20 @@ def _why_skipped(device: api.Device, linked: set[str | None]) -> str:
 
 
 async def _outdated_devices(visit: Visit) -> list[api.Device]:
-    devices = []
+    found = []
     cursor = ""
     for _ in range(MAX_PAGES):
         asked = api.PortalList(visit.secret, PAGE_RECORDS, cursor, order="name", outdated=True)
         page = await visit.site.ask(asked)
-        devices += page.devices
+        found += page.devices
         if page.cursor is None:
             break
         cursor = page.cursor
-    return devices
+    return found
 
 
 async def _linked_keys(visit: Visit) -> set[str | None]:
-    keys: set[str | None] = set()
-    cursor = ""
-    for _ in range(MAX_PAGES):
-        page = await visit.site.ask(api.PortalInvitations(visit.secret, PAGE_RECORDS, cursor))
-        keys.update(each.replaces for each in page.invitations)
-        if page.cursor is None:
-            break
-        cursor = page.cursor
-    return keys
+    return {each.replaces for each in await grants.open_invitations(visit)}
 
 
 async def _reissue_all(visit: Visit) -> Response:
@@ -126,13 +124,16 @@ async def _make_links(visit: Visit, keys: Iterable[str]) -> tuple[list[Invited],
     """
     links: list[Invited] = []
     refused = {}
+    linked = await _linked_keys(visit)
     for key in keys:
         request = _request(visit, key)
         try:
             with words.mistakes() as wrong:
-                links.append(await visit.site.ask(request))
+                if key in linked and not await visit.is_repeat(part=key):
+                    raise words.Invalid("", HAS_LINK)
+                links.append(await visit.change(request, part=key))
         except NefiaError as error:
-            if (reason := words.reason_of(error)) in ("no_such_peer", "not_allowed"):
+            if (reason := words.reason_of(error)) in ("no_such_peer", "not_allowed", "bad_link"):
                 refused[key] = words.refusal(reason)
                 continue
             if links:

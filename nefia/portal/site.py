@@ -33,6 +33,8 @@ SIGN_IN_SECONDS = 30 * 24 * 3600
 """How long a browser keeps the cookie. The daemon decides how long the sign-in is valid."""
 SEED = "seed"
 SEED_SECONDS = 30 * 60
+MAX_SEEDS = 20
+"""How many forms with a seed a browser can have open. Each adds 110 bytes to every request."""
 ZONE = "zone"
 NOTICE = "notice"
 NOTICE_SECONDS = 60
@@ -49,6 +51,15 @@ class Problem(Exception):
         self.status = status
         self.title = title
         self.text = text
+
+
+class Stale(Exception):
+    """Ends a request from a page that is no longer true. The page at `back` shows the present."""
+
+    def __init__(self, back: str, what: str) -> None:
+        super().__init__(what)
+        self.back = back
+        self.what = what
 
 
 class Form(dict[str, str]):
@@ -168,8 +179,8 @@ class Site:
         """Read a form that the sign-in's cookie authorizes, and check its CSRF token."""
         form = await self.form(request)
         if not hmac.compare_digest(form["csrf"].encode(), self._csrf_token(request).encode()):
-            text = "It belongs to an earlier sign-in, so nothing was changed. Open it again."
-            raise Problem(403, "This page is out of date", text)
+            text = "It belongs to an earlier sign-in, so this attempt has changed nothing."
+            raise Problem(403, "This page is out of date", f"{text} Open it again.")
         return form
 
     def _csrf_token(self, request: Request) -> str:
@@ -184,27 +195,46 @@ class Site:
     # random, and the derived secret only lets the browser replace it.
     #
     # Each such form comes with a new seed, and carries its digest. So a cookie that somebody else
-    # has planted or read beforehand is never used, and a browser can repeat only its latest secret.
+    # has planted or read beforehand is never used. Each seed has a cookie of its own, so that a
+    # form in a second tab does not displace it.
 
     def seeded_page(
         self, request: Request, template: str, status: int = 200, **values: Any
     ) -> Response:
         seed = secrets.token_hex(32)
-        response = self.page(request, template, status, seed_digest=_digest(seed, SEED), **values)
-        self.set_cookie(response, SEED, seed, SEED_SECONDS)
+        digest = _digest(seed, SEED)
+        response = self.page(request, template, status, seed_digest=digest, **values)
+        for oldest in self.seed_cookies(request)[: 1 - MAX_SEEDS]:
+            self.delete_cookie(response, oldest)
+        self.set_cookie(response, seed_cookie(request, digest), seed, SEED_SECONDS)
         return response
 
-    def seed_digest(self, request: Request) -> str:
-        """Return what a form needs to use the browser's present seed, or "" if it has none."""
-        seed = self.cookie(request, SEED)
+    def seed_cookies(self, request: Request) -> list[str]:
+        """Return their names. Browsers send the oldest first (RFC 6265, section 5.4)."""
+        header = "; ".join(request.headers.getlist("cookie"))
+        return re.findall(f"(?:^|; ?){self._prefix}({SEED}-[0-9a-f]{{16}})=", header)
+
+    def seed_digest_of_link(self, request: Request) -> str:
+        """Return what a form needs to use the seed of this link, or "" if the browser has none."""
+        seed = self.cookie(request, seed_cookie(request, ""))
         return seed and _digest(seed, SEED)
 
     def new_secret(self, request: Request, form: Form, *subject: str) -> bytes:
         """Return 32 bytes for this path and subject. Raises Invalid if the form's seed is gone."""
-        if not form["seed_digest"] or form["seed_digest"] != self.seed_digest(request):
+        seed = self.cookie(request, seed_cookie(request, form["seed_digest"]))
+        if not seed or form["seed_digest"] != _digest(seed, SEED):
             raise words.Invalid("", words.SEED_GONE)
         purpose = json.dumps([request["path"], *subject])
-        return bytes.fromhex(_digest(self.cookie(request, SEED), purpose))
+        return bytes.fromhex(_digest(seed, purpose))
+
+
+def seed_cookie(request: Request, seed_digest: str) -> str:
+    """Return the name of the cookie with a form's seed.
+
+    That of a one-time link is named after the link, so that opening the link again finds it.
+    """
+    subject = request.path_params.get("secret", seed_digest)
+    return f"{SEED}-{_digest(subject, 'cookie')[:16]}"
 
 
 def _digest(secret: str, purpose: str) -> str:

@@ -1,7 +1,12 @@
-"""A request of somebody who is signed in."""
+"""A request of somebody who is signed in.
+
+A form acts on what its reader saw. A tab may stay open for hours, while a colleague replaces the
+phone that it calls lost. So a form names a device by its key, and remembers in its `old_` fields
+the facts on which its reader decides. If one has changed, the form is `Stale` and does nothing.
+"""
 
 import json
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from datetime import UTC, datetime, time
 from hashlib import sha256
 from typing import Any
@@ -14,9 +19,9 @@ from starlette.responses import Response
 from nefia.api.hub import portal as api
 from nefia.api.hub.people import Person
 from nefia.api.values import Duration
-from nefia.portal.site import SIGN_IN, Form, Site, is_secret
+from nefia.portal.site import SIGN_IN, Form, Site, Stale, is_secret
 from nefia.portal.times import Times
-from nefia.portal.words import NOT_IN_EFFECT, Invalid
+from nefia.portal.words import CHANGES, NOT_IN_EFFECT, Invalid
 
 PAGE_ROWS = 50
 MAX_SEARCH_CHARACTERS = 255
@@ -55,19 +60,36 @@ class Visit:
             return person.id == self.me.person
         return person.issuer is None and person.subject == self.me.name
 
-    async def change[R](self, request: api.PortalRequest[R]) -> R:
+    async def change[R](self, request: api.PortalRequest[R], part: str = "") -> R:
         """Ask for the change of this form. If the form was sent before, it is not made again.
 
         Each page gives its forms a random `form_id`. So a double click, a reload and "Try again"
-        have the same request id on any node, and the same wish on a later page has another.
+        have the same request id on any node, and the same wish on a later page has another. A form
+        that makes several changes names each by a `part`.
         """
-        sent = json.dumps([self.request["path"], self.request.url.query, sorted(self.form.items())])
-        request_id = sha256(sent.encode()).hexdigest() if self.form["form_id"] else ""
+        sent = [self.request["path"], self.request.url.query, sorted(self.form.items()), part]
+        request_id = sha256(json.dumps(sent).encode()).hexdigest() if self.form["form_id"] else ""
         return await self.site.ask(request, request_id)
 
-    async def is_repeat(self) -> bool:
-        """Tell whether this form has made its change already, which has outdated its preview."""
-        return (await self.change(api.PortalForm(self.secret))).is_repeat
+    async def is_repeat(self, part: str = "") -> bool:
+        """Tell whether this form has made its change already, which has outdated its page.
+
+        The forms of staff have no request id, since each names a key that works only once.
+        """
+        if not (self.submitted and self.me.is_admin):
+            return False
+        return (await self.change(api.PortalForm(self.secret), part)).is_repeat
+
+    async def refuse_as_stale(self, back: str, what: str) -> None:
+        """Raise Stale, unless the form has outdated itself."""
+        if not await self.is_repeat():
+            raise Stale(back, what)
+
+    async def require_as_seen(self, back: str, **facts: str | None) -> None:
+        """Raise Stale unless these present facts are those that `editor` has put into the form."""
+        for name, value in facts.items():
+            if (value or "") != self.form[f"old_{name}"]:
+                await self.refuse_as_stale(back, CHANGES[name])
 
     def done(
         self,
@@ -88,7 +110,7 @@ class Visit:
         return self.site.redirect(to, text, "warn" if said else "good")
 
     def editor(self, **stored: str | None) -> Form:
-        """Return the fields of a form that edits these values, and remembers them for `edits`."""
+        """Return the fields of a form that shows these values, and remembers them."""
         if self.form:  # It was submitted, and is shown again with what the visitor has typed.
             return self.form
         form = Form()
@@ -149,6 +171,11 @@ class Visit:
         if left.days > MAX_ACCESS_DAYS:
             raise Invalid("expires", "This day is too far away. Check the year.")
         return Duration(f"{int(left.total_seconds()) + 1}s")
+
+
+def fact_of(texts: Iterable[str]) -> str:
+    """Return a short text by which a form remembers a list of any length."""
+    return sha256(json.dumps(sorted(texts)).encode()).hexdigest()
 
 
 def signed(

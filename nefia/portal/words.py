@@ -16,14 +16,30 @@ from nefia.base.errors import NefiaError
 from nefia.base.text import format_size
 
 SEED_GONE = (
-    "That page was out of date, so nothing was changed. To go ahead, press the button once more. "
-    "If this message comes back, allow cookies for this site."
+    "That page was out of date, so this attempt has changed nothing. If you have sent its form "
+    "before, that may have worked, but its answer cannot be shown again. To go ahead, press the "
+    "button once more. If this message comes back, allow cookies for this site."
 )
 KEY_SEED_GONE = (
-    "That page was out of date, so nothing was changed. A key is shown only once. If you have "
-    "saved it, you are done. If you have lost it, give the device a new key. If you have not seen "
-    "one yet, allow cookies for this site and press the button once more."
+    "That page was out of date, so this attempt has changed nothing. A key is shown only once. If "
+    "you have saved it, you are done. If you have lost it, give the device a new key. If you have "
+    "not seen one yet, allow cookies for this site and press the button once more."
 )
+UNDONE = "This form was sent before, and somebody has undone its change since. It was not repeated."
+OTHER_KEY = "the device has got a new key or was removed"
+CHANGES = {
+    "name": "the name has changed",
+    "group": "the group has changed",
+    "expires": "the last day has changed",
+    "device_limit": "the limit of devices has changed",
+    "state": "the status has changed",
+    "devices": "the person's devices have changed",
+    "invitations": "the open invitations have changed",
+    "link": "the device's open link has changed",
+    "namesakes": "the people of this name have changed",
+    "cannot_add": "your right to add another device has changed",
+}
+"""What to say of each fact that a form remembers, once it no longer holds."""
 NOT_IN_EFFECT = "This is not in effect yet. It will be as soon as the VPN server has applied it."
 REACHES_NOTHING = (
     "The access rules let this device reach nothing, since they open nothing to its group, or to "
@@ -121,6 +137,13 @@ def reason_of(error: NefiaError) -> str:
 
 def refusal(reason: str) -> str:
     return _OF_FORMS.get(reason) or next(v[1] for k, v in REFUSALS.items() if k == reason)
+
+
+def stale(what: str) -> str:
+    return (
+        f"That page was out of date: {what} since you opened it. So this attempt has changed "
+        "nothing. Check what is shown now, before you try again."
+    )
 
 
 def in_full(error: NefiaError) -> str:

@@ -70,6 +70,8 @@ class AssignmentResult(Struct, kw_only=True):
     """The peer afterwards."""
     handover: Handover | None = None
     """If the assignment `changes` the peer's person, what the peer keeps."""
+    public_key: str | None = None
+    """The peer's key before. It is also set with a `problem`, if there is such a peer."""
 
 
 class Assigned(Struct):

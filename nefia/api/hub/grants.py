@@ -63,6 +63,8 @@ class Invitation(Struct, kw_only=True):
     """The group that the peer would have now, be it its own or its person's."""
     replaces: str | None = None
     """If the link gives an existing peer a new key and file, that peer's present key."""
+    id: str | None = None
+    """Tells it from an earlier or later link for this name. It is no secret."""
 
 
 class Invited(Struct):

@@ -217,8 +217,8 @@ def check_secret(text: str, name: str = "new_secret") -> None:
 
 class PortalOptions(Params):
     request_id: Annotated[str, Meta(min_length=1, max_length=64)] = ""
-    """Identifies a form with its fields. For an hour, a change of people, or of a device's
-    settings, with the same id and sign-in is not made again."""
+    """Identifies a form with its fields. For an hour, a change of people, of a link or of a
+    device's settings with the same id and sign-in is not made again."""
 
 
 class PortalRequest[R](Request[R]):
@@ -499,6 +499,11 @@ class PortalRotate(OnDevice[Handout]):
     action = "portal_rotate"
 
     public_key: PublicKey
+    retry_secret: RetrySecret = ""
+
+    def check(self) -> Self:
+        check_secret(self.retry_secret, "retry_secret")
+        return self
 
 
 class Changed(Struct):

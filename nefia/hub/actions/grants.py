@@ -400,6 +400,7 @@ class GrantActions:
             person_name=(person.name or person.subject) if has_person else None,
             group_in_force=group or None,
             replaces=grant.replaces or None,
+            id=grant.id,
         )
 
     def instant(self, cluster_ms: int) -> str:

@@ -131,7 +131,7 @@ class HelpDesk:
         async with self._gate.visit(request, admin=True) as visit:
             peer = await visit.find(request.name)
             if visit.attempt.is_repeat:  # Another `expires` would move the end by a moment.
-                return api.Changed(visit.device(peer), await visit.tunnel.sync_peers())
+                return await visit.unchanged(peer)
             changer = visit.changer(peer)
             if visit.directory.only_in_file(peer.public_key):
                 raise refusal("in_file")
@@ -156,6 +156,8 @@ class HelpDesk:
     async def portal_rename(self, request: api.PortalRename) -> api.Changed:
         async with self._gate.visit(request, admin=True) as visit:
             peer = await visit.find(request.name)
+            if visit.attempt.is_repeat:
+                return await visit.unchanged(peer)
             changer = visit.changer(peer)
             # A person's own device is named LABEL@PERSON, and keeps that suffix.
             suffix = peer.name.removeprefix(visit.device(peer).label)
@@ -177,6 +179,8 @@ class HelpDesk:
     async def _set_disabled(self, request: api.OnDevice[Any], *, is_disabled: bool) -> api.Changed:
         async with self._gate.visit(request, admin=True) as visit:
             peer = await visit.find(request.name)
+            if visit.attempt.is_repeat:
+                return await visit.unchanged(peer)
             asked = tunnels.OnPeer(peer.public_key, visit.grant.service)
             changer = visit.disabler(peer) if is_disabled else visit.changer(peer)
             return visit.changed(await changer.set_disabled(asked, is_disabled=is_disabled))

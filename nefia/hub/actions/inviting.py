@@ -95,7 +95,7 @@ class Inviting:
         changes = {at: change for at, (_, change) in enumerate(rows) if change}
         steps, warnings = await self._steps(visit, request, changes, secrets)
         plan = await Plan.of(self._hubs, [step for both in steps.values() for step in both])
-        promised = [(each.problem, each.alike) for each in results]
+        promised = [(each.problem, each.alike, each.replaces_link) for each in results]
         gains = [each.openings for each in plan.regroupings if each.openings]
         valid_ms = request.valid.ms if request.valid else INVITATION_MS
         preview = guests.InvitedMany(

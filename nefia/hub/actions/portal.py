@@ -223,7 +223,7 @@ class PortalActions:
     @performs(api.PortalRotate)
     async def portal_rotate(self, request: api.PortalRotate) -> api.Handout:
         async with self._gate.visit(request) as visit:
-            return await visit.rotate(request.name, request.public_key)
+            return await visit.rotate(request.name, request.public_key, request.retry_secret)
 
     @performs(api.PortalRemove)
     async def portal_remove(self, request: api.PortalRemove) -> api.Changed:

@@ -4,6 +4,8 @@ The old key usually works until the link is used. A lost device must be locked o
 first gets a placeholder key that nobody can use (`peers.lost_keys`).
 """
 
+from attrs import evolve
+
 from nefia.admin.actions.action import performs
 from nefia.api.hub import grants as api
 from nefia.api.hub.portal import PortalReissue, refusal
@@ -14,10 +16,11 @@ from nefia.config.tunnel.client_file import ClientFile, require_reachable
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.grants import hash_of, new_secret
 from nefia.hub.actions.peer_admin import PeerAdmin
+from nefia.hub.actions.together import Attempt
 from nefia.hub.hubs import hub_of
 from nefia.hub.peers import locks
 from nefia.hub.peers.known_peer import KnownPeer
-from nefia.hub.peers.lost_keys import new_lost_key, unknown_preshared_key
+from nefia.hub.peers.lost_keys import is_lost_key, new_lost_key, unknown_preshared_key
 from nefia.state.records import Grant, GrantKind
 from nefia.state.tunnels import rule
 from nefia.state.tunnels.grants import MAX_INVITATIONS
@@ -45,14 +48,16 @@ class Reissuing:
                 reason=lock,
             )
         changer = PeerAdmin(hubs)
-        return await self._reissue(request, peer, changer, new_secret(), by="")
+        return await self._reissue(request, peer, changer, new_secret(), "", Attempt(hubs))
 
     @performs(PortalReissue)
     async def portal_reissue(self, request: PortalReissue) -> api.Invited:
         async with self._gate.visit(request, admin=True) as visit:
             peer = await visit.find(request.name)
             secret = request.new_secret or new_secret()
-            return await self._reissue(request, peer, visit.changer(peer), secret, visit.grant.hash)
+            changer = visit.changer(peer)
+            by = visit.grant.hash
+            return await self._reissue(request, peer, changer, secret, by, visit.attempt)
 
     async def _reissue(
         self,
@@ -61,7 +66,9 @@ class Reissuing:
         changer: PeerAdmin,
         secret: str,
         by: str,
+        attempt: Attempt,
     ) -> api.Invited:
+        """A loss takes two entries. The `changer` commits the first under the id of `attempt`."""
         hubs = self._hubs
         service = self._grants.served("")
         self._require_possible(peer, service)
@@ -70,6 +77,11 @@ class Reissuing:
         require_reachable(hub)
         warnings = tuple(ClientFile.of(hub, peer.client, group=peer.group).warnings())
         is_retry = hash_of(secret) in hubs.node.machine.tunnels.grants.table.records
+        if request.lost and attempt.is_repeat and not is_lost_key(peer.public_key):
+            raise refusal("used")  # The lost device has a replacement, whose key must stay.
+        is_retry = is_retry or attempt.is_repeat
+        if request.lost and attempt.request_id:
+            attempt = evolve(attempt, request_id=f"{attempt.request_id} link")
         key = peer.public_key
         in_effect = True
         if request.lost and not is_retry:
@@ -92,7 +104,9 @@ class Reissuing:
             replaces=key,
         )
         try:
-            invited = await self._grants.store_invitation(link, secret, request.valid, by, warnings)
+            invited = await self._grants.store_invitation(
+                link, secret, request.valid, by, warnings, attempt=attempt
+            )
         except NefiaError as error:
             if key == peer.public_key:
                 raise

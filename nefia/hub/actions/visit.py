@@ -155,6 +155,10 @@ class Visit:
         state = rule.standing(self.rules.tunnels.person(who), self.hubs.now()) if who else "active"
         return None if state == "active" else state
 
+    async def unchanged(self, peer: KnownPeer) -> Changed:
+        """Answer a repeat with the peer as it is now, which somebody may have changed since."""
+        return Changed(self.device(peer), await self.tunnel.sync_peers())
+
     def changed(self, result: PeerResult) -> Changed:
         changed = Changed(self.device(result.peer), result.in_effect, result.warnings or ())
         if self.is_staff:
@@ -228,7 +232,7 @@ class Visit:
         raise refusal("used")
 
     async def _replace_lost(self, receipts: Receipts, key: str) -> Handout | None:
-        """Give `key` to the peer that this browser has just added, if that has never connected."""
+        """Give `key` to the peer whose key this browser has just made, unless it has connected."""
         peer = await self.hubs.in_thread(lambda: active_peer(self.directory, receipts.name))
         if peer is None:
             return None
@@ -243,10 +247,18 @@ class Visit:
             return None
         return await self._rotate(peer, key, receipt)
 
-    async def rotate(self, wanted: str, key: str) -> Handout:
+    async def rotate(self, wanted: str, key: str, retry_secret: str) -> Handout:
+        """A key that is revoked finds no peer, unless this browser has just replaced it."""
         if first := await self._rotated_before(wanted, key):
             return await self._again(first)
-        return await self._rotate(await self.find(wanted), key)
+        old = self.directory.records.get(wanted)
+        if old and old.is_removed and retry_secret:
+            receipts = Receipts(self.grant, old.name, retry_secret)
+            if replaced := await self._replace_lost(receipts, key):
+                return replaced
+        peer = await self.find(wanted)
+        receipt = Receipts(self.grant, peer.name, retry_secret).first(key) if retry_secret else None
+        return await self._rotate(peer, key, receipt)
 
     async def _rotate(
         self, peer: KnownPeer, key: str, receipt: commands.AddGrant | None = None

@@ -46,9 +46,13 @@ class Row:
         hint = "" if error.message.endswith(".") else error.hint
         problem = "; ".join(filter(None, (error.message, hint)))
         result = self.result
-        return Row(
-            api.AssignmentResult(device=result.device, problem=problem, handover=result.handover)
+        refused = api.AssignmentResult(
+            device=result.device,
+            problem=problem,
+            handover=result.handover,
+            public_key=result.public_key,
         )
+        return Row(refused)
 
 
 @define
@@ -149,6 +153,7 @@ class Planner:
             before=before,
             after=before,
             handover=self.handover(asked, peer, person) if changes else None,
+            public_key=peer.public_key,
         )
 
     @cached_property
