@@ -110,27 +110,21 @@ async def _hand_out(
     visit: Visit, request: api.PortalRequest[api.Handout], keys: handout.Keys
 ) -> Response:
     made = await visit.site.ask(request)
-    reaches_nothing = False
     advice: tuple[Advice, ...] = ()
     with suppress(NefiaError):  # The change is made, so a failure here must not cost the key.
-        shown = await visit.site.ask(api.PortalShow(visit.secret, made.public_key))
-        reaches_nothing = shown.may_reach == ()
-        advice = shown.advice
+        advice = (await visit.site.ask(api.PortalShow(visit.secret, made.public_key))).advice
     made = replace(made, name=made.name.removesuffix(f"@{visit.me.person}"))
     poll = f"/device/connection?{urlencode({'name': made.public_key})}"
-    return handout.page(
-        visit.site,
-        visit.request,
-        made,
-        keys,
-        poll,
-        reaches_nothing=reaches_nothing,
-        advice=advice,
-    )
+    return handout.page(visit.site, visit.request, made, keys, poll, advice=advice)
 
 
 async def connection(visit: Visit) -> Response:
-    return JSONResponse({"connected": (await _shown(visit)).device.connected})
+    try:
+        shown = await _shown(visit)
+    except NotFound:
+        return JSONResponse(handout.progress(visit.request, "removed", is_connected=False), 404)
+    is_connected = shown.device.connected
+    return JSONResponse(handout.progress(visit.request, shown.obstacle, is_connected=is_connected))
 
 
 # One device.
@@ -291,10 +285,15 @@ async def enable(visit: Visit) -> Response:
 
 async def remove(visit: Visit) -> Response:
     if not visit.submitted:
-        return visit.page("remove", device=(await as_seen(visit)).device)
+        shown = await as_seen(visit)
+        form = visit.editor(cannot_add=shown.cannot_add_again)
+        return visit.page("remove", device=shown.device, shown=shown, form=form)
+    key = _seen_key(visit)
     try:
-        # The key names the device that the question was about, even if its name has a new holder.
-        removed = await visit.site.ask(api.PortalRemove(visit.secret, _seen_key(visit)))
+        shown = await visit.site.ask(api.PortalShow(visit.secret, key))
+        if shown.cannot_add_again and not shown.cannot_remove:
+            await visit.require_as_seen(url(shown.device), cannot_add=shown.cannot_add_again)
+        removed = await visit.site.ask(api.PortalRemove(visit.secret, key))
     except NotFound:
         notice = "The device was removed already, or has got a new key since you were asked."
         return visit.site.redirect("/", notice, "warn")
@@ -311,4 +310,15 @@ def _done(visit: Visit, changed: api.Changed, done: str) -> Response:
         to = url(changed.device)
     notice = f"{changed.device.label} was {done}."
     warnings = [*gains.warnings(changed.regroupings), *changed.warnings]
+    if done in ("enabled", "renewed", "saved"):
+        warnings = [*_obstacles(changed.device), *warnings]
     return visit.done(to, notice, in_effect=changed.in_effect, warnings=warnings)
+
+
+def _obstacles(device: api.Device) -> list[str]:
+    """Return a sentence if a device that was meant to work does not."""
+    if device.peer.state == "disabled":
+        return [words.OBSTACLES["disabled"]]
+    if device.peer.state == "expired":
+        return [words.OBSTACLES["expired"]]
+    return [words.REACHES_NOTHING] if device.reaches_nothing else []

@@ -17,8 +17,9 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from nefia.api.hub.access_answers import Advice
+from nefia.api.hub.grants import Obstacle
 from nefia.api.hub.portal import Handout
-from nefia.portal import downloads
+from nefia.portal import downloads, words
 from nefia.portal.site import Form, Site, seed_cookie, token
 from nefia.tls.tunnel_keys import KEY_BYTES, public_key_of
 
@@ -63,6 +64,23 @@ def qr_code(text: str) -> Markup | None:
     return Markup(segno.make_qr(text, error="L").svg_inline(omitsize=True))
 
 
+def progress(
+    request: Request, obstacle: Obstacle | None, *, is_connected: bool
+) -> dict[str, object]:
+    """Return what the page with the key says about the device. Its script keeps asking for this."""
+    if obstacle:
+        me = getattr(request.state, "me", None)
+        tone = "warn"
+        text = words.obstacle(obstacle, is_admin=bool(me and me.is_admin))
+    elif is_connected:
+        tone = "good"
+        text = "Connected. The device is ready, and you can close this page."
+    else:
+        tone = ""
+        text = "Waiting for the device to connect…"
+    return {"connected": is_connected, "tone": tone, "text": text}
+
+
 def page(
     site: Site,
     request: Request,
@@ -70,7 +88,6 @@ def page(
     keys: Keys,
     poll: str,
     *,
-    reaches_nothing: bool = False,
     advice: tuple[Advice, ...] = (),
 ) -> Response:
     """The file is part of the page, since no later request could have its private key.
@@ -87,7 +104,7 @@ def page(
         qr=keys.private and qr_code(text),
         file=downloads.offer(file_name(handout.name), text),
         poll=poll,
-        reaches_nothing=reaches_nothing,
+        progress=progress(request, handout.obstacle, is_connected=False),
         all_advice=advice,
     )
     site.delete_cookie(response, seed_cookie(request, request.state.form["seed_digest"]))

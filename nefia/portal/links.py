@@ -33,12 +33,15 @@ async def invitation(site: Site, request: Request) -> Response:
         code = 422 if wrong else 200
         return site.seeded_page(request, "invitation", code, invitation=status, wrong=wrong)
     seed_digest = site.seed_digest_of_link(request) if status.state == "used" else ""
-    return site.page(request, "used", 410, state=status.state, seed_digest=seed_digest)
+    return site.page(
+        request, "used", 410, state=status.state, obstacle=status.obstacle, seed_digest=seed_digest
+    )
 
 
 async def connection(site: Site, request: Request) -> Response:
     status = await site.ask(api.PortalInvitation(_secret(request)))
-    return JSONResponse({"connected": status.state == "connected"})
+    is_connected = status.state == "connected"
+    return JSONResponse(handout.progress(request, status.obstacle, is_connected=is_connected))
 
 
 async def login(site: Site, request: Request) -> Response:

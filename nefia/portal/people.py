@@ -150,7 +150,9 @@ async def delete(visit: Visit) -> Response:
                 detail = await _detail(visit)
                 await visit.require_as_seen(_url(detail.person), **_what_ends(detail))
             detail = await visit.change(api.PortalDeletePerson(_who(visit), secret=visit.secret))
-            return visit.site.redirect("/people", f"{detail.person.name} was deleted.")
+            notice = f"{detail.person.name} was deleted."
+            ended = words.ended(detail.ended_invitations)
+            return visit.done("/people", notice, in_effect=True, warnings=ended)
     detail = await _detail(visit)
     form = visit.editor(**_what_ends(detail))
     return _question(visit, "delete_person", detail, form=form, wrong=wrong)
@@ -193,12 +195,16 @@ def _shut_out(visit: Visit, leaver: api.PersonDetail, done: str) -> Response:
     if not leaver.left_open:
         return _done(visit, leaver, done)
     notice = f"{leaver.person.name} is suspended, but may still have one of the devices below."
-    return visit.done(_url(leaver.person), notice, in_effect=leaver.in_effect, is_whole=False)
+    ended = words.ended(leaver.ended_invitations)
+    return visit.done(
+        _url(leaver.person), notice, in_effect=leaver.in_effect, warnings=ended, is_whole=False
+    )
 
 
 def _done(visit: Visit, detail: api.PersonDetail, done: str) -> Response:
     notice = f"{detail.person.name} {done}."
     if detail.regrouped:
         notice += f" This has changed the group of these devices: {listed(detail.regrouped)}."
-    warnings = [*gains.warnings(detail.regroupings), *detail.warnings]
+    ended = words.ended(detail.ended_invitations)
+    warnings = [*ended, *gains.warnings(detail.regroupings), *detail.warnings]
     return visit.done(_url(detail.person), notice, in_effect=detail.in_effect, warnings=warnings)

@@ -1,6 +1,6 @@
 """Puts states, times and refusals into words for people who do not know nefia."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
 
@@ -9,11 +9,12 @@ from attrs import define
 from nefia.api.hub import access
 from nefia.api.hub.access import case_advice
 from nefia.api.hub.access_entries import RuleEntry
+from nefia.api.hub.grants import Obstacle
 from nefia.api.hub.machines import Machine
 from nefia.api.hub.people import LOST, Person, PersonDevice
 from nefia.api.hub.portal import REFUSALS, Device
 from nefia.base.errors import NefiaError
-from nefia.base.text import format_size
+from nefia.base.text import format_size, listed
 
 SEED_GONE = (
     "That page was out of date, so this attempt has changed nothing. If you have sent its form "
@@ -45,6 +46,19 @@ REACHES_NOTHING = (
     "The access rules let this device reach nothing, since they open nothing to its group, or to "
     "devices without one."
 )
+OBSTACLES: dict[Obstacle, str] = {
+    "removed": "This device was removed or has got another key, so this file does not connect.",
+    "disabled": "This device is disabled, so it does not connect.",
+    "expired": "The access of this device has ended, so it does not connect.",
+    "reaches_nothing": REACHES_NOTHING,
+}
+CANNOT_ADD_AGAIN = {
+    "limit": "Even without it, you have as many devices as you may.",
+    "disabled": "An administrator has disabled another device of yours.",
+    "restricted": "An administrator has set a group or a last day for another device of yours.",
+    "too_often": "You have replaced or removed too many keys, and must wait for up to a day.",
+    "no_address": "The VPN has no free address left, and this device's does not become free now.",
+}
 LOST_GROUP = (
     "It has lost its group, as when it changes hands, and reaches nothing until it or its person "
     "gets a group."
@@ -203,6 +217,17 @@ def state(device: Device) -> tuple[str, str]:
     if device.peer.state == "active" and not device.peer.latest_handshake:
         return "new", "Never used"
     return _STATES.get(device.peer.state, ("warn", device.peer.state))
+
+
+def obstacle(what: Obstacle, *, is_admin: bool = False) -> str:
+    step = "You can change that on its page." if is_admin else "Tell your administrator."
+    return OBSTACLES[what] if what == "removed" else f"{OBSTACLES[what]} {step}"
+
+
+def ended(invitations: Sequence[str]) -> list[str]:
+    if not invitations:
+        return []
+    return [f"The open invitations for these devices no longer work: {listed(invitations)}."]
 
 
 def machine_state(machine: Machine) -> tuple[str, str]:

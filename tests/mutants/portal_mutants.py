@@ -146,13 +146,13 @@ PORTAL_MUTANTS = (
     _web(
         "a planted seed",
         SITE,
-        'form["seed_digest"] != self.seed_digest(request)',
+        'form["seed_digest"] != _digest(seed, SEED)',
         "invitation_pages a_seed_that_the_form_has_not_brought_makes_no_key",
     ),
     _web(
         "a key is shown again",
         "nefia/portal/handout.py",
-        "site.delete_cookie(response, SEED)",
+        'site.delete_cookie(response, seed_cookie(request, request.state.form["seed_digest"]))',
         "invitation_pages the_key_is_shown_once",
         "pass",
     ),
@@ -164,11 +164,11 @@ PORTAL_MUTANTS = (
         "< 0",
     ),
     _web(
-        "a seed is kept",
+        "all forms share a seed's cookie",
         SITE,
-        "seed = secrets.token_hex(32)",
-        "device_pages a_browser_repeats_only_its_latest_form",
-        "seed = self.cookie(request, SEED) or secrets.token_hex(32)",
+        'request.path_params.get("secret", seed_digest)',
+        "device_pages the_page_with_a_key_ends_only_the_seed_of_its_own_form",
+        '""',
     ),
     _without(
         "no match gets the default",

@@ -7,8 +7,9 @@ import trio
 
 from nefia.base.errors import NoLeader
 from nefia.portal import devices
+from nefia.portal.site import MAX_SEEDS
 from nefia.tls.tunnel_keys import public_key_of
-from tests.hub.actions.office import HOUR
+from tests.hub.actions.office import BRANCH, HOUR
 from tests.portal.visits import ODD, add, in_days
 from tests.portal.web import *  # noqa: F403
 
@@ -83,13 +84,26 @@ async def test_a_lost_key_is_replaced(web, path, action):
     assert (await web.office.peer(name))["public_key"] == public_key_of(page.private_key) != lost
 
 
-async def test_a_browser_repeats_only_its_latest_form(web):
+async def test_a_browser_keeps_the_seeds_of_its_latest_forms(web):
+    admin = await web.admin()
+    forms = [await admin.open("/add") for _ in range(MAX_SEEDS + 1)]
+    assert len([name for name in admin.client.cookies if "seed" in name]) == MAX_SEEDS
+    assert (await admin.press(forms[1], "Add device", name="second")).private_key
+    assert (await admin.press(forms[0], "Add device", name="first")).status == 422
+    assert await web.names() == {"second"}
+
+    await admin.press(await admin.open("/"), "Sign out")
+    assert not admin.client.cookies
+
+
+async def test_the_page_with_a_key_ends_only_the_seed_of_its_own_form(web):
     admin = await web.admin()
     first = await admin.open("/add")
-    web.loses.add("portal_add")
-    failed = await admin.press(first, "Add device", name="one")
-    await admin.open("/add")
-    assert "out of date" in (await admin.press(failed, "Try again")).text
+    second = await admin.open("/add")
+    key = (await admin.press(second, "Add device", name="two")).private_key
+    assert (await admin.press(first, "Add device", name="one")).private_key
+    assert (await admin.press(second, "Add device", name="two")).status == 422
+    assert (await web.office.peer("two"))["public_key"] == public_key_of(key)
 
 
 async def test_a_form_gives_each_name_a_key_of_its_own(web):
@@ -155,6 +169,7 @@ async def test_a_new_key_and_a_removal_ask_first(web):
 
     assert "has got a new key" in (await admin.press(stale, "Remove device")).text
     assert await web.names() == {"tablet"}
+    device = await admin.open(device.url)
     home = await admin.press(await admin.follow(device, "Remove"), "Remove device")
     assert "tablet was removed." in home.text
     assert await web.names() == set()
@@ -199,7 +214,7 @@ async def test_peers_that_the_portal_may_not_change_say_why(web):
     assert not printer.named("button", "Save")
 
     fields = home.named("button", "Sign out")[0].form.fields
-    refused = await admin.post("/device/enable?name=branch", fields)
+    refused = await admin.post("/device/enable?name=branch", fields | {"key": BRANCH})
     assert refused.status == 403
     assert "Whole networks are reached" in refused.text
 

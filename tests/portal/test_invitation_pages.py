@@ -13,7 +13,6 @@ from tests.hub.actions.office import PRINTER, new_key
 from tests.portal.web import *  # noqa: F403
 
 SET_UP = "Set up this device"
-SEED = "__Host-nefia-seed"
 
 
 async def test_one_button_gives_a_code_and_a_file_for_the_new_peer(web):
@@ -126,11 +125,12 @@ async def test_without_the_cookie_the_link_stays_unused(web):
 @pytest.mark.parametrize("planted", ["", "x", "0" * 64])
 async def test_a_seed_that_the_form_has_not_brought_makes_no_key(web, planted):
     browser, form = await web.invited()
-    browser.client.cookies.set(SEED, planted, "vpn.example.com")
+    [seed] = browser.client.cookies
+    browser.client.cookies.set(seed, planted, "vpn.example.com")
     assert "out of date" in (await browser.post(form.url, {})).text
-    browser.client.cookies.set(SEED, planted, "vpn.example.com")
+    browser.client.cookies.set(seed, planted, "vpn.example.com")
     assert "out of date" in (await browser.press(form, SET_UP)).text
-    assert browser.client.cookies[SEED] != planted
+    assert browser.client.cookies[seed] != planted
     assert await web.names() == set()
 
 

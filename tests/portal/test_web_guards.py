@@ -3,6 +3,7 @@
 import json
 import re
 from http.cookies import SimpleCookie
+from urllib.parse import urlencode
 
 import pytest
 import trio
@@ -12,7 +13,7 @@ from nefia.api.hub.portal import PortalMe, PortalSignOut
 from nefia.base.errors import NoDaemon, OutcomeUnknown, Overloaded
 from nefia.portal import daemon, middleware, site
 from nefia.portal.app import ROUTES
-from tests.hub.actions.office import new_key
+from tests.hub.actions.office import PRINTER, new_key
 from tests.portal.browser import Page
 from tests.portal.web import *  # noqa: F403
 
@@ -22,7 +23,7 @@ PRIVATE = [
     if not re.match("/download|/(static/|invite/|login/|passkey$)", path)
 ]
 CSP = "content-security-policy"
-DISABLE = "/device/disable?name=printer"
+DISABLE = f"/device/disable?{urlencode({'name': 'printer', 'key': PRINTER})}"
 
 
 async def signed_in(web):

@@ -36,6 +36,8 @@ MAX_PERSON_CHARACTERS = 255
 """The length of a person's name, issuer and subject, and of a value of a claim."""
 
 PersonName: TypeAlias = Annotated[Name, Meta(max_length=MAX_PERSON_CHARACTERS)]
+Obstacle: TypeAlias = Literal["removed", "disabled", "expired", "reaches_nothing"]
+"""What keeps a device from working. The last means that the access rules open nothing to it."""
 
 
 class Invitation(Struct, kw_only=True):
@@ -87,6 +89,8 @@ class Invited(Struct):
     in_effect: bool = True
     """If false, the key of a `lost` peer is revoked, but the hub has not applied that yet."""
     regroupings: Regroupings = ()
+    obstacle: Obstacle | None = None
+    """Why the peer would not work if the link were used now."""
 
 
 class NewInvitation(Params):

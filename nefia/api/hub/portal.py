@@ -18,6 +18,7 @@ from nefia.api.hub.access_answers import Advice, Regroupings
 from nefia.api.hub.grants import (
     InvitationPage,
     Invited,
+    Obstacle,
     PersonName,
     Revoked,
     SignIn,
@@ -250,6 +251,8 @@ class Handout(Struct, kw_only=True):
     """Its file for wg-quick, with a placeholder for the private key."""
     in_effect: bool
     """If false, the hub is down or has not applied the change yet."""
+    obstacle: Obstacle | None = None
+    """Why it does not work with this file."""
 
     def file(self, private_key: str = "") -> str:
         return self.config.replace(NO_PRIVATE_KEY, private_key or NO_PRIVATE_KEY, 1)
@@ -271,6 +274,8 @@ class InvitationStatus(Struct):
     """While it is open, that it gives an existing peer a new key and file."""
     is_lost: bool = False
     """While it is open, that the peer's old file has stopped working, as after a loss."""
+    obstacle: Obstacle | None = None
+    """Why the peer does not work, or would not."""
 
 
 class PortalInvitation(WithSecret[InvitationStatus]):
@@ -483,6 +488,12 @@ class DeviceFile(Struct):
     """When the hub started on this node, and began to count traffic. Null if it is down."""
     advice: tuple[Advice, ...] = ()
     """The `warnings`, each with its remedy apart if the portal can carry that out."""
+    obstacle: Obstacle | None = None
+    """Why it does not work."""
+    cannot_remove: Reason | None = None
+    """Why the member of staff who asks cannot remove it."""
+    cannot_add_again: Reason | None = None
+    """Why they could add no other device after its removal."""
 
 
 class PortalShow(OnDevice[DeviceFile]):
@@ -514,7 +525,7 @@ class Changed(Struct):
     in_effect: bool
     """If false, the change is committed, but the hub is down or has not applied it yet."""
     warnings: tuple[str, ...] = ()
-    """The upstreams of the hub's DNS that it no longer reaches through this peer, as sentences."""
+    """As after `tunnel_set`."""
     regroupings: Regroupings = ()
     handover: Handover | None = None
     """After `portal_assign`, what the device keeps."""

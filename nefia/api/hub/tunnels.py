@@ -227,12 +227,13 @@ class PeerResult(Struct):
     differences: list[Difference] | UnsetType = UNSET
     """Present if `if_needed` has found the peer. Only the given parameters are compared."""
     may_reach: tuple[Rule, ...] | UnsetType = UNSET
-    """Its access rules. Present after it was added or set, if its tunnel is restricted."""
+    """Its access rules. Present after it was added, set or enabled, if its tunnel is restricted."""
     inherited_from: tuple[str, ...] | UnsetType = UNSET
     """Present if `allowed_ips` has given it an address of removed peers. It names up to five."""
     warnings: tuple[str, ...] | UnsetType = UNSET
-    """Present if the hub's DNS has an upstream that it no longer reaches through this peer, or if
-    the peer was added to a gateway whose rules open nothing behind it."""
+    """Present if the hub's DNS has an upstream that it no longer reaches through this peer, if
+    the peer was added to a gateway whose rules open nothing behind it, or if its person's last day
+    comes before the expiry that was asked for."""
     regroupings: Regroupings | UnsetType = UNSET
     handover: Handover | UnsetType = UNSET
     """Present after `person_assign`: what the device keeps."""

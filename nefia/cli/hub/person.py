@@ -219,10 +219,13 @@ def delete(setup: Setup, who: str, yes: bool) -> None:
     An active guest is forgotten. Anybody else stays refused under their subject and their names,
     until resume. So run remove first for somebody who has left.
     """
-    confirm(f"Delete {who}, with their sign-ins, passkeys and invitations?", yes=yes)
+    confirm(
+        f"Delete {who}, with their sign-ins, passkeys, and the invitations to and by them?", yes=yes
+    )
     answer = setup.answer(api.PersonDelete(who))
     deleted = answer.result.person
     show(answer, f"{deleted.name} ({deleted.id}) is deleted.")
+    _note_ended_invitations(answer.result)
 
 
 @person.command(cls=NefiaCommand)
@@ -345,6 +348,12 @@ def _report(answer: Answer[api.PersonDetail]) -> None:
             line(f"They have admitted these peers, which do not end with them: {names}.")
     for warning in detail.warnings:
         note(f"warning: {warning}")
+    _note_ended_invitations(detail)
+
+
+def _note_ended_invitations(detail: api.PersonDetail) -> None:
+    if names := ", ".join(detail.ended_invitations):
+        note(f"The open invitations to and by them no longer work: {names}.")
 
 
 def _access_of(device: api.PersonDevice) -> str:

@@ -25,7 +25,7 @@ from nefia.config.tunnel.peer_names import as_name, as_stored, composed
 from nefia.hub.actions import name_servers
 from nefia.hub.actions.together import Attempt, Plan
 from nefia.hub.hubs import Hubs, hub_of
-from nefia.hub.peers import claims, peer_settings
+from nefia.hub.peers import claims, obstacles, peer_settings
 from nefia.hub.peers.free_addresses import room_of
 from nefia.hub.people import comparison, holder, namesakes
 from nefia.hub.people.listing import Roster, known_people
@@ -284,6 +284,9 @@ class GrantActions:
         dropped = await name_servers.of_invitation(self._hubs, grant, shown.group_in_force or "")
         access = tunnels.access.table.records.get(service)
         excesses = () if grant.replaces else comparison.excesses(grant, tunnels, self._hubs.now())
+        if grant.lifetime_ms or grant.never_expires:
+            end_ms = grant.lifetime_ms and self._hubs.now() + grant.lifetime_ms
+            warnings += obstacles.earlier_last_day(grant.name, end_ms, tunnels.person(grant.holder))
         return api.Invited(
             url=portal.url + api.INVITATION_PATH + secret,
             invitation=shown,
@@ -293,6 +296,7 @@ class GrantActions:
             excesses=tuple(excesses),
             may_reach=access.may_reach(shown.group_in_force or "") if access else None,
             regroupings=effects.regroupings,
+            obstacle=obstacles.of_invitation(tunnels, grant, self._hubs.now()),
         )
 
     async def _require_own_identity(self, link: Grant) -> None:

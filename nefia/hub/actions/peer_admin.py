@@ -50,7 +50,7 @@ from nefia.hub.actions.together import commit_with_history
 from nefia.hub.dns.settings import lost_upstreams
 from nefia.hub.hubs import Hubs, hub_of
 from nefia.hub.link.forwarding import is_gateway
-from nefia.hub.peers import peer_settings
+from nefia.hub.peers import obstacles, peer_settings
 from nefia.hub.peers.address_reuse import former_holders
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import (
@@ -160,7 +160,8 @@ class PeerAdmin:
             )
             command = await self._addition(tunnel, directory, asked, renews=request.renews)
             if request.dry_run:
-                return await self._try(tunnel, directory, command)
+                tried = await self._try(tunnel, directory, command)
+                return replace(tried, warnings=self._capped_expiry(asked, command) or UNSET)
             result = await self._add(tunnel, directory, asked, command, request.request_id)
             if request.file_updated and result.peer.outdated:
                 await self._hubs.record_files(tunnel, directory, asked.public_key, again=True)
@@ -210,6 +211,15 @@ class PeerAdmin:
         """Return the peer's person, or nobody for a machine."""
         profile = self._node.machine.tunnels.profiles.of(command.service, command.public_key)
         return [profile.identity] if profile.identity else []
+
+    def _capped_expiry(self, asked: TunnelAdd, command: PeerCommand) -> tuple[str, ...]:
+        """Return the warning if the person's last day comes before the expiry that is asked for."""
+        people = self._person_of(command)
+        if not people or not (asked.expires or "expires" in asked.unset):
+            return ()
+        end_ms = self._hubs.now() + asked.expires.ms if asked.expires else 0
+        person = self._node.machine.tunnels.person(people[0])
+        return obstacles.earlier_last_day(asked.name, end_ms, person)
 
     async def _try(
         self, tunnel: Tunnel, directory: PeerDirectory, command: AddTunnelPeer
@@ -263,6 +273,8 @@ class PeerAdmin:
             for each in openings:
                 await self._hubs.record(each)
         result.regroupings = regroupings or UNSET
+        warnings = (*(result.warnings or ()), *self._capped_expiry(asked, _of_peer(command)))
+        result.warnings = warnings or UNSET
         if asked.allowed_ips:
             former = await self._hubs.in_thread(
                 lambda: former_holders(directory, asked.public_key, result.peer.allowed_ips)
@@ -367,7 +379,10 @@ class PeerAdmin:
             found = await self._hubs.in_thread(lambda: after.find(key))
             view = self._hubs.view(tunnel, found or peer)
             warnings = lost_upstreams(directory.dns, peer, found or peer) or UNSET
-            return PeerResult(view, changed, in_effect, warnings=warnings)
+            result = PeerResult(view, changed, in_effect, warnings=warnings)
+            if not is_disabled:
+                result.may_reach = after.registry.may_reach(directory.service, view.group or "")
+            return result
 
     async def _change(
         self,

@@ -58,6 +58,7 @@ class _Effects(Struct, frozen=True):
     existed: bool = False
     regrouped: tuple[str, ...] = ()
     regroupings: Regroupings = ()
+    ended_invitations: tuple[str, ...] = ()
 
 
 class PersonAdmin:
@@ -309,8 +310,9 @@ class PersonAdmin:
         registries = {name: it.store.registry() for name, it in self._hubs.tunnels().items()}
         plan = await Plan.of(self._hubs, [command])
         regrouped = self._regrouped(who, plan.after)
+        ended = tuple(self._invitations(who)) if command.is_suspended or command.deletes else ()
         effects = _Effects(
-            who, command.name, bool(plan.events), existed, regrouped, plan.regroupings
+            who, command.name, bool(plan.events), existed, regrouped, plan.regroupings, ended
         )
         dropped = self._dropped_groups(who, plan.after)
         detail = await self._answer(await attempt.commit(plan, effects))
@@ -342,7 +344,13 @@ class PersonAdmin:
             existed=effects.existed,
             regrouped=effects.regrouped,
             regroupings=effects.regroupings,
+            ended_invitations=effects.ended_invitations,
         )
+
+    def _invitations(self, who: Identity) -> list[str]:
+        """Return the names in the open invitations to and by a person."""
+        grants = self._people.grants(who, self._hubs.now())
+        return sorted(each.name for each in grants if each.kind is GrantKind.INVITATION)
 
     def _regrouped(self, who: Identity, after: Tunnels) -> tuple[str, ...]:
         """Return the names of the person's devices that get another group."""
@@ -393,7 +401,7 @@ class PersonAdmin:
             person=roster.shown(person, len(devices)),
             devices=devices,
             sign_ins=sum(each.kind in (GrantKind.LINK, GrantKind.SIGN_IN) for each in grants),
-            invitations=sorted(each.name for each in grants if each.kind is GrantKind.INVITATION),
+            invitations=self._invitations(who),
             admitted=admitted[: api.MAX_LISTED_NAMES],
             admitted_count=len(admitted),
             left_open=tuple(left_open[: api.MAX_LISTED_NAMES]),

@@ -21,6 +21,7 @@ from nefia.hub.actions.lifetimes import with_lifetime
 from nefia.hub.actions.provider import name_of
 from nefia.hub.actions.rechecks import Rechecks
 from nefia.hub.actions.visit import Visit, active_peer, check
+from nefia.hub.peers import obstacles
 from nefia.hub.peers.claims import group_of
 from nefia.hub.peers.lost_keys import is_placeholder
 from nefia.hub.people.left_behind import left_behind
@@ -47,14 +48,22 @@ class PortalActions:
     @performs(api.PortalInvitation)
     async def portal_invitation(self, request: api.PortalInvitation) -> api.InvitationStatus:
         grant, _ = await self._gate.holder(request.secret, *INVITATIONS)
+        tunnels = self._node.machine.tunnels
         if grant.kind is GrantKind.INVITATION:
-            expires_at = self._grants.instant(grant.expires_ms)
             return api.InvitationStatus(
-                "open", grant.name, expires_at, bool(grant.replaces), is_placeholder(grant.replaces)
+                "open",
+                name=grant.name,
+                expires_at=self._grants.instant(grant.expires_ms),
+                replaces=bool(grant.replaces),
+                is_lost=is_placeholder(grant.replaces),
+                obstacle=obstacles.of_invitation(tunnels, grant, self._hubs.now()),
             )
         key = await self._invited_key(grant)
         heard = self._hubs.heard(self._hubs.tunnel(grant.service), grant.name, key)
-        return api.InvitationStatus("connected" if heard.latest_handshake else "used")
+        return api.InvitationStatus(
+            "connected" if heard.latest_handshake else "used",
+            obstacle=obstacles.of_device(tunnels, grant.service, key, self._hubs.now()),
+        )
 
     async def _invited_key(self, used: Grant) -> str:
         """Return the key that the invited peer has now.
@@ -202,7 +211,9 @@ class PortalActions:
     @performs(api.PortalShow)
     async def portal_show(self, request: api.PortalShow) -> api.DeviceFile:
         async with self._gate.visit(request) as visit:
-            device = visit.device(await visit.find(request.name))
+            peer = await visit.find(request.name)
+            device = visit.device(peer)
+            limit = self._me(visit.grant, visit.portal).device_limit
             access = visit.directory.registry.access.get(visit.directory.service)
             may_reach = access.may_reach(as_stored(device.peer.group or "")) if access else None
             service = visit.directory.service
@@ -218,6 +229,9 @@ class PortalActions:
                 advice=name_servers.for_portal(visit.portal, advice),
                 link_expires_at=self._grants.instant(link.expires_ms) if link else None,
                 traffic_since=self._hubs.traffic_since(visit.tunnel),
+                obstacle=visit.obstacle(peer.public_key),
+                cannot_remove=visit.cannot_remove(peer),
+                cannot_add_again=await visit.cannot_add_again(peer, limit),
             )
 
     @performs(api.PortalRotate)
@@ -230,7 +244,8 @@ class PortalActions:
         async with self._gate.visit(request) as visit:
             peer = await visit.find(request.name)
             changer = visit.changer(peer)
-            visit.require_removable(peer)
+            if reason := visit.cannot_remove(peer):
+                raise refusal(reason)
             asked = tunnels.TunnelRemove(peer.public_key, visit.grant.service)
             return visit.changed(await changer.remove(asked))
 

@@ -8,11 +8,12 @@ import hmac
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Sequence
 
-from attrs import frozen
+from attrs import evolve, frozen
 from msgspec import UNSET
 from msgspec.structs import replace
 
 from nefia.api.history import Happening
+from nefia.api.hub.grants import Obstacle
 from nefia.api.hub.portal import Changed, Device, Handout, Reason, refusal
 from nefia.api.hub.tunnels import Peer, PeerResult, TunnelAdd, TunnelRotate
 from nefia.base.errors import InvalidArgument
@@ -24,7 +25,8 @@ from nefia.hub.actions.peer_admin import PeerAdmin
 from nefia.hub.actions.receipts import Receipts
 from nefia.hub.actions.together import Attempt, commit_with_history
 from nefia.hub.hubs import Hubs, hub_of, is_connected
-from nefia.hub.peers import locks
+from nefia.hub.peers import locks, obstacles
+from nefia.hub.peers.free_addresses import room_of
 from nefia.hub.peers.known_peer import KnownPeer, person_name
 from nefia.hub.peers.lost_keys import is_ended_key, is_lost_key
 from nefia.hub.peers.peer_directory import PeerDirectory
@@ -33,6 +35,7 @@ from nefia.hub.service import Tunnel
 from nefia.state import commands
 from nefia.state.records import Grant, GrantKind, Identity, Outcome, PeerState
 from nefia.state.tunnels import group_sources, rule, validation
+from nefia.state.tunnels.together import excerpt
 from nefia.state.tunnels.visitors import Visitors
 
 
@@ -90,10 +93,33 @@ class Visit:
             return "restricted"
         return reason
 
-    def require_removable(self, peer: KnownPeer) -> None:
+    def cannot_remove(self, peer: KnownPeer) -> Reason | None:
         """Staff could otherwise remove a restricted device, and add it again without its limits."""
         if self.is_staff and peer.public_key in self._restricted_keys():
-            raise refusal("restricted")
+            return "restricted"
+        return None
+
+    async def cannot_add_again(self, peer: KnownPeer, limit: int) -> Reason | None:
+        """Return why staff could add no device in the place of this one. It is tried on a copy."""
+        if not self.is_staff:
+            return None
+        now = self.hubs.now()
+        tunnels = self.rules.tunnels
+        trial = excerpt(tunnels, [self.grant.holder], ())
+        for each in self.rules.devices(self.grant):
+            if each.public_key in tunnels.disabled.records:
+                trial.set_disabled(commands.SetKeyDisabled(each.public_key, True), now)
+        service = self.directory.service
+        trial.remove(commands.RemoveTunnelPeerV4(service, peer.name, peer.public_key), now)
+        if reason := evolve(self, rules=Visitors(trial)).cannot_add(limit):
+            return reason
+        # The address of a removed device is not free at once.
+        room = await self.hubs.in_thread(lambda: room_of(self.directory, now))
+        return None if room.free else "no_address"
+
+    def obstacle(self, key: str) -> Obstacle | None:
+        tunnels = self.hubs.node.machine.tunnels
+        return obstacles.of_device(tunnels, self.directory.service, key, self.hubs.now())
 
     def _restricted_keys(self) -> set[str]:
         own = self.rules.devices(self.grant)
@@ -216,7 +242,7 @@ class Visit:
         added = await PeerAdmin(self.hubs, commit).add(
             replace(asked, service=self.directory.service)
         )
-        return _handout(added.peer, file(added.peer, ""), in_effect=added.in_effect)
+        return self._handout(added.peer, file(added.peer, ""), in_effect=added.in_effect)
 
     async def replace_file(self, key: str, retry_secret: str) -> Handout:
         """Use a link for a new file, which gives its peer this key."""
@@ -275,7 +301,7 @@ class Visit:
         done = await changer.rotate(
             TunnelRotate(peer.public_key, service, public_key=key, preshared_key=preshared_key)
         )
-        return _handout(done.peer, file(done.peer, preshared_key), in_effect=done.in_effect)
+        return self._handout(done.peer, file(done.peer, preshared_key), in_effect=done.in_effect)
 
     async def _rotated_before(self, wanted: str, key: str) -> KnownPeer | None:
         """Return the peer if an earlier attempt has given it `key`. `wanted` may be its old key."""
@@ -300,7 +326,18 @@ class Visit:
             if self.directory.sealed(derived, peer.public_key) == record.sealed_key:
                 preshared_key = derived
         in_effect = await self.tunnel.sync_peers() and not self.tunnel.is_left_out(peer.public_key)
-        return _handout(shown, (await self.file())(shown, preshared_key), in_effect=in_effect)
+        return self._handout(shown, (await self.file())(shown, preshared_key), in_effect=in_effect)
+
+    def _handout(self, peer: Peer, config: str, *, in_effect: bool) -> Handout:
+        return Handout(
+            name=peer.name,
+            public_key=peer.public_key,
+            addresses=peer.allowed_ips,
+            expires_at=peer.expires_at,
+            config=config,
+            in_effect=in_effect,
+            obstacle=self.obstacle(peer.public_key),
+        )
 
     def _preshared_key(self, public_key: str) -> str:
         """Derive the preshared key that goes with a peer's new public key.
@@ -356,14 +393,3 @@ class Visit:
             )
 
         return PeerAdmin(self.hubs, commit)
-
-
-def _handout(peer: Peer, config: str, *, in_effect: bool) -> Handout:
-    return Handout(
-        name=peer.name,
-        public_key=peer.public_key,
-        addresses=peer.allowed_ips,
-        expires_at=peer.expires_at,
-        config=config,
-        in_effect=in_effect,
-    )

@@ -16,13 +16,13 @@ async function watch(status) {
   for (let polls = 0; polls < MAX_POLLS; polls++) {
     await new Promise((resume) => setTimeout(resume, POLL_MS));
     const answer = await fetch(status.dataset.poll).then((r) => r.json()).catch(() => ({}));
-    if (answer.connected) {
-      status.className = "notice good";
-      status.textContent = "Connected. The device is ready, and you can close this page.";
-      return;
+    if (answer.text && answer.text !== status.textContent) {
+      status.className = `notice ${answer.tone}`;
+      status.textContent = answer.text;
     }
+    if (answer.tone === "good") return;
   }
-  status.textContent = "The device has not connected yet. This page has stopped checking.";
+  status.textContent += " This page has stopped checking.";
 }
 
 document.querySelectorAll("[data-poll]").forEach(watch);

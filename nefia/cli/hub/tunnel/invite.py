@@ -18,7 +18,7 @@ from nefia.cli.hub.tunnel.options import (
     settings,
     with_days,
 )
-from nefia.cli.hub.tunnel.requests import PORTAL_DOWN, send
+from nefia.cli.hub.tunnel.requests import PORTAL_DOWN, note_obstacle_of_link, send
 from nefia.cli.options import changing, reading_state, timeout_option
 from nefia.cli.output import note, show, show_data, show_records
 from nefia.cli.paging import all_pages
@@ -55,6 +55,7 @@ def invite(setup: Setup, /, unset: tuple[str, ...], **asked: Any) -> None:
     show(answer, invited.url)
     until = invited.invitation.expires_at
     note(f"Until {until}, whoever opens this link first can add {invited.invitation.name}.")
+    note_obstacle_of_link(invited)
     if invited.replaced:
         note("The earlier link for this name no longer works.")
     if not invited.portal_runs:

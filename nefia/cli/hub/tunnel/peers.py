@@ -10,7 +10,7 @@ from nefia.base.text import format_size
 from nefia.cli.field_options import field_option
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.hub.tunnel.options import peer_argument, service_option, with_days
-from nefia.cli.hub.tunnel.requests import note_warnings, require_in_effect
+from nefia.cli.hub.tunnel.requests import note_access, note_warnings, require_in_effect
 from nefia.cli.options import (
     changing,
     reading_state,
@@ -59,6 +59,7 @@ def enable(setup: Setup, /, **params: Any) -> None:
     """Admit a disabled peer again."""
     answer = setup.answer(api.TunnelEnable(**params))
     _show_changed(setup, answer, "enabled")
+    note_access(answer.result)
     if answer.result.peer.state == "expired":
         note("The peer has expired. To renew it, run nefia tunnel set with --expires.")
 

@@ -10,7 +10,12 @@ from nefia.cli.completion import peer_names
 from nefia.cli.field_options import field_option
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.hub.tunnel.options import service_option, with_days
-from nefia.cli.hub.tunnel.requests import PORTAL_DOWN, require_in_effect, send
+from nefia.cli.hub.tunnel.requests import (
+    PORTAL_DOWN,
+    note_obstacle_of_link,
+    require_in_effect,
+    send,
+)
 from nefia.cli.options import timeout_option
 from nefia.cli.output import is_data, line, note, show, show_data
 from nefia.cli.paging import all_pages
@@ -87,5 +92,7 @@ def _link_for(
 def _note_obstacles(made: list[api.Invited]) -> None:
     for warning in dict.fromkeys(warning for each in made for warning in each.warnings):
         note(f"warning: {warning}")
+    for each in made:
+        note_obstacle_of_link(each)
     if not all(each.portal_runs for each in made):
         note(PORTAL_DOWN)

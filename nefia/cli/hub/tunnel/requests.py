@@ -8,6 +8,7 @@ from nefia.api.action import Change
 from nefia.api.cluster import ServiceList
 from nefia.api.hub import tunnels as api
 from nefia.api.hub.access import described
+from nefia.api.hub.grants import Invited
 from nefia.api.hub.people import LOST
 from nefia.api.remarks.access import AccessNotApplied
 from nefia.api.remarks.tunnels import PeersNotSet
@@ -80,6 +81,19 @@ def note_access(result: api.PeerResult | api.PeerFile) -> None:
 def note_warnings(result: api.PeerResult) -> None:
     for warning in result.warnings or ():
         note(f"warning: {warning}")
+
+
+def note_obstacle_of_link(invited: Invited) -> None:
+    """Say why the device will not work once this link is used, if there is a reason."""
+    name = invited.invitation.name
+    match invited.obstacle:
+        case "disabled":
+            note(f"warning: {name} stays disabled. To admit it, run nefia tunnel enable {name}.")
+        case "expired":
+            renew = f"nefia tunnel set {name} --expires DURATION"
+            note(f"warning: {name} stays expired. To renew it, run {renew}.")
+        case "reaches_nothing":
+            note(f"warning: {name} will reach nothing. See nefia tunnel access show.")
 
 
 def note_obstacles(result: api.PeerResult, *, is_renewed: bool = False) -> None:

@@ -33,6 +33,7 @@ from nefia.cli.hub.tunnel.requests import (
     describe_hub,
     note_access,
     note_obstacles,
+    note_warnings,
     require_in_effect,
 )
 from nefia.cli.options import changing, reading_state
@@ -102,6 +103,7 @@ def set_peer(setup: Setup, /, allowed_ips: tuple[str, ...] | None, **asked: Any)
         show_data(answer)
         note_regroupings(answer.result.regroupings or ())
         note_access(answer.result)
+        note_warnings(answer.result)
         note_handover(peer.name, answer.result.handover)
         note(DRY_RUN)
         return
