@@ -21,7 +21,7 @@ from nefia.base.errors import InvalidArgument, NefiaError, NotFound
 from nefia.base.text import MAX_PEER_NAME_CHARACTERS
 from nefia.portal import gains, handout, words
 from nefia.portal.site import Stale
-from nefia.portal.visit import PAGE_ROWS, Visit
+from nefia.portal.visit import PAGE_ROWS, Handler, Visit
 
 RENEWAL_DAYS = ("1", "7", "30", "90", "365")
 FILTERS: dict[str, dict[str, Any]] = {
@@ -170,11 +170,30 @@ async def as_seen(visit: Visit) -> api.DeviceFile:
     return await _shown(visit)
 
 
+def by_key(handler: Handler) -> Handler:
+    """Decorate a handler that changes a device `as_seen`, whose key may end between the two.
+
+    The daemon has then changed nothing. A second pass finds out why, as it would a moment later:
+    the other half of a double click has ended the key, or a colleague has.
+    """
+
+    async def handle(visit: Visit) -> Response:
+        try:
+            return await handler(visit)
+        except NotFound as error:
+            if not visit.submitted or words.reason_of(error) != "no_such_peer":
+                raise
+        return await handler(visit)
+
+    return handle
+
+
 def _settings(visit: Visit, device: api.Device) -> dict[str, str | None]:
     """The form shows what is set for the device, and not what it has from its person."""
     return {"group": device.own_group, "expires": visit.times.for_input(device.own_expires_at)}
 
 
+@by_key
 async def device(visit: Visit) -> Response:
     shown = await as_seen(visit)
     with words.mistakes() as wrong:
@@ -237,6 +256,7 @@ async def _save(visit: Visit, device: api.Device) -> Response:
     return _done(visit, await visit.change(request), "saved")
 
 
+@by_key
 async def renew(visit: Visit) -> Response:
     if visit.form["days"] not in RENEWAL_DAYS:
         raise InvalidArgument("the form offers no such number of days")
@@ -248,6 +268,7 @@ async def renew(visit: Visit) -> Response:
     return _done(visit, await visit.change(request), "renewed")
 
 
+@by_key
 async def rename(visit: Visit) -> Response:
     device = (await as_seen(visit)).device
     with words.mistakes() as wrong:
@@ -259,6 +280,7 @@ async def rename(visit: Visit) -> Response:
     return visit.page("rename", device=device, form=visit.editor(name=device.label), wrong=wrong)
 
 
+@by_key
 async def disable(visit: Visit) -> Response:
     """Only a router gets a question first, since the portal cannot enable it again."""
     device = (await as_seen(visit)).device
@@ -275,6 +297,7 @@ async def disable(visit: Visit) -> Response:
     return _done(visit, changed, "disabled")
 
 
+@by_key
 async def enable(visit: Visit) -> Response:
     device = (await as_seen(visit)).device
     changed = await visit.change(api.PortalEnable(visit.secret, device.peer.public_key))

@@ -10,6 +10,7 @@ from nefia.portal import devices, gains, words
 from nefia.portal.visit import PAGE_ROWS, Visit
 
 
+@devices.by_key
 async def assign(visit: Visit) -> Response:
     device = (await devices.as_seen(visit)).device
     with words.mistakes() as wrong:

@@ -22,6 +22,7 @@ MAX_PAGES = 25
 HAS_LINK = "It has an open link already."
 
 
+@devices.by_key
 async def reissue(visit: Visit) -> Response:
     if not visit.me.is_admin:
         raise api.refusal("not_allowed")
@@ -106,7 +107,7 @@ async def _reissue_all(visit: Visit) -> Response:
         raise api.refusal("not_allowed")
     pairs = (each.partition(":") for each in visit.form["devices"].split()[:MAX_AT_ONCE])
     names = {key: name for key, _, name in pairs}
-    links, refused = await _make_links(visit, names)
+    links, refused = await _make_links(visit, names, await _linked_keys(visit))
     rows = [(made.invitation.name, _whose(made), made.url) for made in links]
     return visit.page(
         "invited_many",
@@ -117,14 +118,15 @@ async def _reissue_all(visit: Visit) -> Response:
     )
 
 
-async def _make_links(visit: Visit, keys: Iterable[str]) -> tuple[list[Invited], dict[str, str]]:
+async def _make_links(
+    visit: Visit, keys: Iterable[str], linked: set[str | None]
+) -> tuple[list[Invited], dict[str, str]]:
     """Return the links, and why the other keys have none. Raises Invalid.
 
     A refusal concerns one device. After any other error, a retry makes the same links again.
     """
     links: list[Invited] = []
     refused = {}
-    linked = await _linked_keys(visit)
     for key in keys:
         request = _request(visit, key)
         try:

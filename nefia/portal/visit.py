@@ -9,7 +9,7 @@ import json
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from datetime import UTC, datetime, time
 from hashlib import sha256
-from typing import Any
+from typing import Any, TypeAlias
 from urllib.parse import urlencode
 
 from attrs import field, frozen
@@ -173,14 +173,15 @@ class Visit:
         return Duration(f"{int(left.total_seconds()) + 1}s")
 
 
+Handler: TypeAlias = Callable[[Visit], Awaitable[Response]]
+
+
 def fact_of(texts: Iterable[str]) -> str:
     """Return a short text by which a form remembers a list of any length."""
     return sha256(json.dumps(sorted(texts)).encode()).hexdigest()
 
 
-def signed(
-    handler: Callable[[Visit], Awaitable[Response]],
-) -> Callable[[Site, Request], Awaitable[Response]]:
+def signed(handler: Handler) -> Callable[[Site, Request], Awaitable[Response]]:
     """Require a sign-in, and its CSRF token in a form. What it allows is up to the daemon."""
 
     async def endpoint(site: Site, request: Request) -> Response:

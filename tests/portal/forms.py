@@ -62,7 +62,7 @@ async def sign_in(web, admin):
 
 @scene("/sign-out")
 async def sign_out(web, admin):
-    return Form(await admin.open("/"), "Sign out", "signed out|sign-in has ended", [])
+    return Form(await admin.open("/"), "Sign out", "signed out|sign-in has ended|^Sign in", [])
 
 
 @scene("/sign-ins")

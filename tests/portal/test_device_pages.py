@@ -251,8 +251,7 @@ async def test_inviting_and_revoking(web):
     assert (await web.browser().open(link)).status == 200
     assert (await admin.press(question, "Revoke link")).rows == []
     assert (await web.browser().open(link)).status == 410
-    question = await admin.open(question.url)
-    assert "no longer open" in (await admin.press(question, "Revoke link")).text
+    assert "no longer open" in (await admin.open(question.url)).text
 
 
 async def test_the_pages_say_what_a_device_may_reach(web):

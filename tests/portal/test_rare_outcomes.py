@@ -31,7 +31,9 @@ def test_a_suspension_that_leaves_a_device_says_whether_the_rest_is_in_effect(
     monkeypatch.setattr(people, "_url", Mock())
     visit = Mock()
     visit.done = partial(Visit.done, visit)
-    people._shut_out(visit, Mock(left_open=["laptop"], in_effect=in_effect), "Done.")
+    leaver = Mock(left_open=["laptop"], ended_invitations=(), in_effect=in_effect)
+    leaver.person.state = "suspended"
+    people._shut_out(visit, leaver, "Done.")
     _, notice, mood = visit.site.redirect.call_args.args
     assert mood == "bad"
     assert (words.NOT_IN_EFFECT in notice) != in_effect
@@ -39,8 +41,8 @@ def test_a_suspension_that_leaves_a_device_says_whether_the_rest_is_in_effect(
 
 async def made_links(monkeypatch, *answers):
     monkeypatch.setattr(reissue, "_request", Mock())
-    visit = SimpleNamespace(site=SimpleNamespace(ask=AsyncMock(side_effect=answers)))
-    return await reissue._make_links(visit, "abcd"[: len(answers)])
+    visit = SimpleNamespace(change=AsyncMock(side_effect=answers))
+    return await reissue._make_links(visit, "abcd"[: len(answers)], linked=set())
 
 
 async def test_a_refusal_for_one_device_keeps_no_other_from_its_link(monkeypatch):

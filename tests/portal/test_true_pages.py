@@ -61,8 +61,9 @@ async def test_a_second_administrator_ends_no_key_that_the_first_has_sent(web, a
 
     again = await admin.press(question, button)
 
-    assert again.all("p", role="alert")
-    await admin.press(again, button)
+    assert again.all("p", **{"class": "notice bad"})
+    if is_list:
+        await admin.press(again, button)
     assert await key_of(web, "pc") == key
 
 

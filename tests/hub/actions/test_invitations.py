@@ -48,6 +48,7 @@ async def test_a_link_adds_its_peer_once_and_then_tells_only_whether_it_has_conn
         "expires_at": None,
         "replaces": False,
         "is_lost": False,
+        "obstacle": None,
     }
     three.connect(public_key)
     assert (await anna("invitation"))["state"] == "connected"
