@@ -11,7 +11,7 @@ from nefia.api.parameters import json_bytes
 from nefia.api.watch import NodeEvent
 from nefia.base.text import format_instant
 from nefia.state.limits import MAX_ANSWER_BYTES
-from nefia.state.records import QueueRates, QueueStats, Session, Task
+from nefia.state.records import Detached, QueueRates, QueueStats, Session, Task
 from nefia.state.watch_events import WatchEvent
 
 MAX_REMEMBERED_INSTANTS = 1024
@@ -79,6 +79,10 @@ class Views:
             instants[task.finished_ms] if task.finished_ms else None,
         )
         return shown
+
+    def detached(self, record: Detached) -> queue.DetachedWork:
+        since = self._instants[record.since_ms] if record.handle else None
+        return queue.DetachedWork(record.handle, since, record.is_cancelled)
 
     def pushed(self, tasks: tuple[Task, ...]) -> list[Any]:
         """Convert the tasks of one push. If they exceed one answer, give only ids and states."""

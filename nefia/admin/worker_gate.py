@@ -25,6 +25,7 @@ SERVED = frozenset(
         api.QueueClaim,
         api.QueueExchange,
         api.QueueExtend,
+        api.QueueDetach,
         api.QueueAck,
         api.QueueFail,
         api.QueueGet,
@@ -102,8 +103,8 @@ class WorkerGate:
                 self._require_prefix(prefix, f"all keys that begin with {shown(prefix)}")
             case kv.KvConnect():
                 pass
-            case api.QueueExtend() | api.QueueAck() | api.QueueFail() as extend_ack_or_fail:
-                await self._require_task(extend_ack_or_fail.id, self.claim)
+            case api.QueueExtend() | api.QueueDetach() | api.QueueAck() | api.QueueFail() as held:
+                await self._require_task(held.id, self.claim)
             case _:
                 raise self._not_served(request)
 

@@ -189,10 +189,24 @@ class PlaceInOrder(Struct):
     done task. Null if there is none, or if this task is unfinished."""
 
 
+class DetachedWork(Struct):
+    """The work of an unfinished task, which goes on without its worker."""
+
+    handle: str
+    """The text by which a worker finds the work. Empty if no work has begun."""
+    since: str | None
+    """When the work has begun. Null before that."""
+    is_cancelled: bool
+    """True if the task is cancelled, and its work has yet to be stopped."""
+
+
 class OneTask(ReadResult, gc=False):
     task: Task
     order: PlaceInOrder | UnsetType = UNSET
     """Present in the answer to `queue_get` if the host's tasks are claimed with `in_order`."""
+    detached: DetachedWork | UnsetType = UNSET
+    """Present in the answer to `queue_get` while the task is claimed with `detaches`, or has a
+    handle."""
 
 
 class Pushed(Struct, gc=False):
@@ -472,6 +486,22 @@ class QueueExtend(Change[OneTask]):
     lease: Lease = DEFAULT_LEASE
 
 
+class QueueDetach(Change[Done]):
+    """Store a handle for a leased task, before its work begins elsewhere (feature level 12).
+
+    If the lease ends, the attempt does not count, and the next worker finds the handle with
+    `queue_get`. A claim must store only one handle, since a late copy of the request may follow.
+    """
+
+    action = "queue_detach"
+    id: TaskId
+    token: Token
+    handle: Name
+    """The text by which a worker finds the work, at most 128 bytes."""
+    expected: Duration = AT_ONCE
+    """After this time, the notice `command_overdue` is raised. By default, it never is."""
+
+
 NO_RESULT = Json(b"null")
 
 
@@ -537,6 +567,9 @@ class QueueExchange(Claim[Exchanged]):
     in_order: bool = False
     """Claim a task with a host only once the earlier tasks of its queue and host have finished. It
     needs a `queue`, and has no effect below feature level 12."""
+    detaches: bool = False
+    """The worker begins no task before its `queue_detach` has succeeded, and takes over the work of
+    a task that has a handle. It has no effect below feature level 12."""
 
     def check(self) -> Self:
         if self.in_order and not self.queue:
@@ -549,10 +582,13 @@ class QueueExchange(Claim[Exchanged]):
 
 
 class QueueCancel(Change[OneTask]):
-    """Cancel a task."""
+    """Cancel a task. One whose command has begun on a host stays unfinished until a worker has
+    stopped that command."""
 
     action = "queue_cancel"
     id: TaskId
+    abandon: bool = False
+    """Cancel such a task at once, and leave its command as it is."""
 
 
 class QueueRetry(Change[OneTask]):
@@ -591,7 +627,8 @@ class QueueRetryAll(Sweep):
 
 
 class QueueRemove(Change[Done]):
-    """Delete tasks. If any of them is leased, none is deleted. Unknown ids are ignored."""
+    """Delete tasks. If any of them is leased, or has a command that may still run on a host, none
+    is deleted. Unknown ids are ignored."""
 
     action = "queue_remove"
     ids: tuple[str, ...]

@@ -5,8 +5,8 @@ one more thread does whatever `held_tasks` says is due. Both may send the same r
 is harmless (`state.exchange`), so neither ever waits for the other's request.
 
 Below feature level 11 the daemon has no `queue_exchange`. The worker then claims one task at a
-time, and reports it by itself. A daemon below feature level 12 knows no `in_order`, and is asked
-without it.
+time, and reports it by itself. A daemon below feature level 12 knows neither `in_order` nor
+`detaches`, and is asked without them.
 """
 
 import logging
@@ -199,9 +199,9 @@ class Courier:
         try:
             return self._claimed(request)
         except InvalidArgument:
-            if not request.in_order:
+            if not (request.in_order or request.detaches):
                 raise
-        return self._claimed(replace(request, in_order=False))
+        return self._claimed(replace(request, in_order=False, detaches=False))
 
     def _claimed[T](self, claim: api.Claim[T]) -> T:
         ask = partial(_change, self._client, claim, new_request_id(), claim.wait_ms / 1000)
@@ -286,7 +286,7 @@ class Courier:
             self._send_alone(held)
 
     def _send_together(self, finished: Sequence[Held]) -> None:
-        request = replace(self._wanted, reports=_reports(finished), in_order=False)
+        request = replace(self._wanted, reports=_reports(finished), in_order=False, detaches=False)
         self._settle(finished, _retried(self._client, request))
 
     def _send_alone(self, held: Held) -> None:

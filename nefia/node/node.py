@@ -64,6 +64,7 @@ from nefia.node.monitors.crash_loops import CrashLoops
 from nefia.node.monitors.dangers import RepairNotice, dangers_of_members
 from nefia.node.monitors.dead_tasks import DeadTasks
 from nefia.node.monitors.held_up_hosts import held_up_hosts
+from nefia.node.monitors.overdue_commands import overdue_commands
 from nefia.node.monitors.scheduled_jobs import ScheduledJobs
 from nefia.node.monitors.stalled_disks import report_stalls, stalled_disks_warning
 from nefia.node.monitors.standbys import StandbyMonitor
@@ -392,6 +393,7 @@ class Node:
         self.conditions.add_source(self._own_conditions)
         self.conditions.add_source(DeadTasks(self.replica, self._clock).notices)
         self.conditions.add_source(partial(held_up_hosts, self.replica))
+        self.conditions.add_source(partial(overdue_commands, self.replica, self._clock))
         self.conditions.add_source(partial(unserved_queues, self.replica, self._clock))
         self.conditions.add_source(ScheduledJobs(self.replica, self._clock).notices)
         self._agreed_time = AgreedTime(self._raft, health, self._clock, _utc_ms)

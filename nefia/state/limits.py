@@ -63,6 +63,7 @@ MAX_DETAIL_CHARACTERS = 500
 """The length of a history event's detail."""
 CODED_PREFIX, MAX_CODED_CHARACTERS = '{"code":', 2_000
 """The beginning and the length of a detail that is a code with its data (`cluster.events`)."""
+MAX_HANDLE_BYTES = 128
 MAX_DELAY_MS = 365 * DAY_MS
 MAX_PERIOD_MS = 32 * DAY_MS
 """The longest period of a schedule: a month, with room for a change of the clocks."""

@@ -40,6 +40,7 @@ from nefia.state.memory_limit import Budget
 from nefia.state.migrations import assignments, lost_defaults, vpn_restores
 from nefia.state.migrations.entries_format3 import Format3Change
 from nefia.state.queue import share
+from nefia.state.queue.detached import DetachedTasks
 from nefia.state.queue.index import timer_ms
 from nefia.state.queue.keys import SpentKeys
 from nefia.state.queue.order import HostOrders
@@ -56,6 +57,7 @@ from nefia.state.records import (
     DeadTaskFate,
     DeadTaskKeeping,
     Denial,
+    Detached,
     Event,
     ExchangeOutcome,
     HostOrder,
@@ -121,6 +123,7 @@ _OWN_RECORDS: dict[Restore, tuple[type[Record], ...]] = {
         DeadTaskFate,
         HostOrder,
         TaskPlace,
+        Detached,
         KeyValue,
     ),
     Restore.KEEP: (
@@ -195,6 +198,8 @@ class Machine:
             self._queue.set_fate(fate)
         for record in (*of[HostOrder], *of[TaskPlace]):
             self._queue.order.load(record)
+        for detached in of[Detached]:
+            self._queue.detached.load(detached, self._queue.table.get(detached.number))
         self.kv = KvStore(of[KeyValue], self._queue)
         self._requests = RequestCache(of[Request], self._queue.table.get, of[Slot])
         self._history = History(of[Event])
@@ -337,6 +342,7 @@ class Machine:
             commands.ClaimInSlot: queue.claim,
             commands.ClaimInOrder: queue.claim,
             commands.ExtendTask: queue.extend,
+            commands.DetachTask: queue.detach,
             commands.AckTask: queue.ack,
             commands.AckAction: queue.ack_action,
             commands.AckWithLongResult: queue.ack,
@@ -671,6 +677,7 @@ class Machine:
             + self._queue.dead.fates.digest()
             + self._queue.order.hosts.digest()
             + self._queue.order.places.digest()
+            + self._queue.detached.table.digest()
             + hash_sum([self._queue.keeping])
             + hash_sum([self._queue.retention])
             + self._queue.spent.table.digest()
@@ -800,6 +807,11 @@ class Machine:
         """The order of each host's tasks. Only read it."""
         return self._queue.order
 
+    @property
+    def detached_tasks(self) -> DetachedTasks:
+        """Only read them."""
+        return self._queue.detached
+
     def unserved_queues(self, before_ms: int) -> Iterator[Unserved]:
         return unserved_queues(self._queue, before_ms)
 
@@ -918,6 +930,7 @@ class Machine:
         fates = self._queue.dead.fates.records
         host_orders = self._queue.order.hosts.records
         places = self._queue.order.places.records
+        detached = self._queue.detached.table.records
         redone = self._queue.failed.redone.records
         successes = self._queue.successes.blocks.records
         events = self._history.table.records
@@ -934,6 +947,7 @@ class Machine:
             map(fates.__getitem__, sorted(fates)),
             map(host_orders.__getitem__, sorted(host_orders)),
             map(places.__getitem__, sorted(places)),
+            map(detached.__getitem__, sorted(detached)),
             map(redone.__getitem__, sorted(redone)),
             map(successes.__getitem__, sorted(successes)),
             self.kv.table.snapshot(),

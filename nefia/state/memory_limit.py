@@ -108,6 +108,7 @@ _ONGOING_WORK = frozenset(
         commands.ClaimInSlot,
         commands.ClaimInOrder,
         commands.ExtendTask,
+        commands.DetachTask,
         commands.AckTask,
         commands.AckAction,
         commands.AckWithSubstitute,

@@ -37,6 +37,7 @@ from nefia.state.records import (
     AboutTasks,
     Counters,
     DeadTaskFate,
+    Detached,
     DisabledKey,
     HostOrder,
     KeyValue,
@@ -306,6 +307,8 @@ class PendingRestore:
                 self.queue.set_fate(record)
             elif isinstance(record, HostOrder | TaskPlace):
                 self.queue.order.load(record)
+            elif isinstance(record, Detached):
+                self.queue.detached.load(record, self.queue.table.get(record.number))
             else:
                 check_unique(record, self._keys[part.kind])
                 self._others.append(record)

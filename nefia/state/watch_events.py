@@ -17,6 +17,7 @@ _TASK_CHANGES: dict[tuple[TaskState, TaskState], str] = {
     (DEAD, DONE): "done",
     (LEASED, PENDING): "failed",
     (LEASED, DEAD): "dead",
+    (PENDING, PENDING): "released",  # The cancellation of a detached task ends its delay.
     (PENDING, CANCELLED): "cancelled",
     (LEASED, CANCELLED): "cancelled",
     (DEAD, PENDING): "retried",

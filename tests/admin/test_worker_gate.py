@@ -70,6 +70,7 @@ async def test_every_other_action_is_refused():
     ("action", "params", "granted"),
     [
         ("queue_extend", {"token": 1}, {"1"}),
+        ("queue_detach", {"token": 1, "handle": "h"}, {"1"}),
         ("queue_ack", {"token": 1}, {"1"}),
         ("queue_fail", {"token": 1}, {"1"}),
         ("queue_get", {}, {"1", "2"}),

@@ -159,11 +159,12 @@ class TestQueue:
         assert sent(request) == {"id": "7", "token": 5, "lease": "1m"}
         assert result.stdout == "Task 12 is leased until 2026-01-02T03:04:35.006Z.\n"
 
-    @pytest.mark.parametrize("command", ["cancel", "retry"])
-    def test_cancel_and_retry(self, tmp_path: Path, command: str) -> None:
-        result, request = ask(tmp_path, f"queue_{command}", {"task": TASK}, "queue", command, "7")
+    @pytest.mark.parametrize(("command", "state"), [("cancel", "cancelled"), ("retry", "leased")])
+    def test_cancel_and_retry(self, tmp_path: Path, command: str, state: str) -> None:
+        answer = {"task": TASK | {"state": state}}
+        result, request = ask(tmp_path, f"queue_{command}", answer, "queue", command, "7")
         assert request.params.id == "7"
-        assert result.stdout == "Task 12 is leased.\n"
+        assert result.stdout == f"Task 12 is {state}.\n"
 
     @pytest.mark.parametrize(
         ("command", "state", "said"),

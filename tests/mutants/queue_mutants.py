@@ -156,8 +156,8 @@ QUEUE_MUTANTS = (
     _mutant(
         "workers' socket: a grant to push lets a client finish tasks",
         GATE,
-        "extend_ack_or_fail.id, self.claim)",
-        "extend_ack_or_fail.id, {*self.claim, *self.push})",
+        "held.id, self.claim)",
+        "held.id, {*self.claim, *self.push})",
         (f"{WORKERS}::test_a_task_is_served_by_its_queue",),
     ),
     _ahead(
@@ -185,8 +185,8 @@ QUEUE_MUTANTS = (
     _ahead(
         "a return uses up an attempt",
         TASKS,
-        "attempt=task.attempt - 1,",
-        "",
+        "attempt=task.attempt - 1,\n",
+        "\n",
         f"{STATE_TESTS}::test_reports_apply_before_the_claim_and_only_once",
     ),
     _ahead(

@@ -5,14 +5,14 @@ from itertools import count
 import trio
 
 from nefia.api.queue import NOT_BEGUN
-from nefia.api.remarks.tasks import HostHeldUp
+from nefia.api.remarks.tasks import CommandOverdue, HostHeldUp
 
 _slots = count()
 
 
-def claim(cluster):
+def claim(cluster, **options):
     slot = f"slot-{next(_slots)}"
-    options = {"slot": slot, "slot_counter": 1, "request_id": slot, "limit": 1, "wait": "60s"}
+    options |= {"slot": slot, "slot_counter": 1, "request_id": slot, "limit": 1, "wait": "60s"}
     return cluster.begin(
         "n1", "queue_exchange", worker="w", queue="fleet", in_order=True, lease="1h", **options
     )
@@ -49,6 +49,31 @@ async def test_a_claim_sleeps_behind_a_busy_host_and_wakes_when_it_is_free(alone
     await alone.ask("n1", "queue_ack", **lease_of(second))
     await trio.sleep(0.1)
     assert lease_of(third)["id"] == "2"
+
+
+async def test_an_overdue_command_raises_a_notice_and_its_cancellation_wakes_a_claim(alone):
+    def notices():
+        return [*alone.up["n1"].node.status().find(CommandOverdue)]
+
+    await alone.push("n1", "upgrade", queue="fleet", host="web-1")
+    first = claim(alone, detaches=True)
+    await trio.sleep(0.1)
+    await alone.ask("n1", "queue_detach", handle="run", expected="20s", **lease_of(first))
+    await trio.sleep(15)
+    assert not notices()
+    await trio.sleep(10)
+    [notice] = notices()
+    assert (notice.task, notice.host, notice.other_tasks) == (1, "web-1", 0)
+
+    second = claim(alone, detaches=True)
+    await trio.sleep(1)
+    await alone.ask("n1", "queue_cancel", id="1")
+    await trio.sleep(0.1)
+    work = (await alone.ask("n1", "queue_get", id="1"))["detached"]
+    assert (work["handle"], work["is_cancelled"]) == ("run", True)
+    stopped = await alone.ask("n1", "queue_fail", error="stopped", **lease_of(second))
+    assert stopped["task"]["state"] == "cancelled"
+    assert not notices()
 
 
 async def test_a_list_names_the_failure_whose_later_success_has_gone(alone):

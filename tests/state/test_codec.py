@@ -211,6 +211,9 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     ),
     c.ClaimInOrder("w", "q", "h", 1000, 1, delivery="d", slot="5e", counter=2),
     c.PostponeTask("2", 5, "busy", 7),
+    c.ClaimInOrder("w", "q", "h", 1000, 1, delivery="d", slot="5e", counter=2, detaches=True),
+    c.DetachTask("2", 5, "run:boot", 7),
+    c.CancelTask("2", abandons=True),
     c.RetryTask("1", in_place=True),
     c.SweepTasks("dead", in_place=True),
     c.BeginTrial(

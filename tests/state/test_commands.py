@@ -43,6 +43,7 @@ GOOD: list[Command] = [
     commands.ClaimInSlot("w", "", "", 1000, 8, delivery="d", slot="5e", counter=1),
     commands.ClaimInOrder("w", "q", "", 1000, 8, delivery="d", slot="5e", counter=1),
     commands.PostponeTask("1", 1, "busy", 1000),
+    commands.DetachTask("1", 1, "run:boot", 1000),
     commands.Exchange("q", (commands.AckTask("1", 1, b"1"), commands.ReturnTask("2", 2)), None),
     commands.RecordEvent("elected", "node-1", 1, "by 2 of 3", "", 0),
     commands.BeginRestore("restore", 0, 0, 0, 0, 0),

@@ -139,7 +139,8 @@ def test_kinds_name_the_classes_of_records() -> None:
     driver.do(commands.PutValueInSlot("cursor", "1", slot="5e", counter=1), "in a slot")
     driver.push(queue="fleet", host="web-1", delay_ms=1)
     driver.wait(1)
-    driver.do(commands.ClaimInOrder("w", "fleet", "", 1000, 1, delivery="d", slot="6f", counter=1))
+    in_slot = {"delivery": "d", "slot": "6f", "counter": 1}
+    driver.do(commands.ClaimInOrder("w", "fleet", "", 1000, 1, **in_slot, detaches=True))
     for record in RECORDS:
         if isinstance(record, TunnelRecord) and record.stored.level >= 5:
             driver.machine.tunnels.of(type(record)).store(record)
@@ -332,6 +333,7 @@ STRANGE: list[Command] = [
     commands.ClaimInSlot("", NO_TEXT, NO_TEXT, 0, -1, slot=NO_TEXT, counter=HUGE),
     commands.ClaimInOrder("", NO_TEXT, NO_TEXT, 0, -1, slot=NO_TEXT, counter=HUGE),
     commands.PostponeTask(NO_TEXT, HUGE, NO_TEXT, -HUGE),
+    commands.DetachTask(NO_TEXT, HUGE, NO_TEXT, -HUGE),
     commands.Exchange(NO_TEXT, (commands.ReturnTask(NO_TEXT, HUGE),), None),
     commands.MovePerson(GRANT.holder, GRANT.holder, NO_TEXT),
     commands.ChangePerson(GRANT.holder, NO_TEXT, NO_TEXT, HUGE, HUGE),

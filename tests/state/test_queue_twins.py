@@ -68,7 +68,9 @@ class Twins:
 
     def claim(self):
         if self.is_upgraded and self.random.random() < 0.9:
-            claim = c.ClaimInOrder("w", QUEUE, "", 90_000, 1, delivery="d", slot="s", counter=1)
+            options = {"delivery": "d", "slot": "s", "counter": 1}
+            detaches = self.random.random() < 0.3
+            claim = c.ClaimInOrder("w", QUEUE, "", 90_000, 1, **options, detaches=detaches)
             for _ in range(6):
                 self.do(c.Exchange(QUEUE, (), claim))
         else:
@@ -81,6 +83,7 @@ class Twins:
             reports.append(c.FailTask(*lease, self.random.choice(("broken", NOT_BEGUN)), 1000))
             if self.is_upgraded:
                 reports.append(c.PostponeTask(*lease, "busy", 1000))
+                reports.append(c.DetachTask(*lease, "run", 1000))
             self.do(self.random.choice(reports), self.new_id() if task.number % 9 == 0 else "")
 
     def manage(self):

@@ -15,6 +15,7 @@ from nefia.state.records import (
     DeadTaskFate,
     DeadTaskKeeping,
     Denial,
+    Detached,
     DeviceLifetime,
     DisabledKey,
     Event,
@@ -208,6 +209,7 @@ RECORDS: tuple[Record, ...] = (
     MAPPING,
     HostOrder("default", "web-1", 70_000, 3),
     TaskPlace(4, 60_000),
+    Detached(4, "run:boot", 60_000, 70_000, is_cancelled=True),
     Trial(3, ("web",), "failed", FALLBACK, "a secret", True, ("web",), "exit code 1", 2, ("web",)),
     Schedule("backup", "30 4 * * * UTC", 1_790_000_000, 1_789_990_000, 2, 60_000),
 )

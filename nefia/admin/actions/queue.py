@@ -40,6 +40,7 @@ from nefia.state.commands import (
     ClaimTasks,
     ClaimTasksV4,
     Command,
+    DetachTask,
     Exchange,
     ExtendTask,
     FailTask,
@@ -220,6 +221,7 @@ class QueueActions:
                 oldest=_takes_oldest(params),
                 slot=params.slot,
                 counter=params.slot_counter,
+                detaches=params.detaches and self._may_detach,
             )
         reports = tuple([_report(each, level) for each in params.reports])
         return Exchange(params.queue, reports, claim)
@@ -227,6 +229,10 @@ class QueueActions:
     @property
     def _keeps_order(self) -> bool:
         return self._node.replica.feature_level >= TRIALS_LEVEL
+
+    @property
+    def _may_detach(self) -> bool:
+        return self._node.replica.feature_level >= DetachTask.level
 
     def _wanted(self, claim: api.Claim[Any]) -> dict[str, Any]:
         """Return the fields that all commands of claims take from their request."""
@@ -326,6 +332,10 @@ class QueueActions:
     def extend(self, request: api.QueueExtend) -> Command:
         return ExtendTask(request.id, request.token, request.lease.ms)
 
+    @proposes(api.QueueDetach, lambda *_: Done())
+    def detach(self, request: api.QueueDetach) -> Command:
+        return DetachTask(request.id, request.token, request.handle, request.expected.ms)
+
     @proposes(api.QueueAck, _changed_task)
     def ack(self, request: api.QueueAck) -> Command:
         return _ack(request, self._node.replica.feature_level)
@@ -336,7 +346,7 @@ class QueueActions:
 
     @proposes(api.QueueCancel, _changed_task)
     def cancel(self, request: api.QueueCancel) -> Command:
-        return CancelTask(request.id)
+        return CancelTask(request.id, request.abandon and self._may_detach)
 
     @proposes(api.QueueRetry, _changed_task)
     def retry(self, request: api.QueueRetry) -> Command:
@@ -365,7 +375,10 @@ class QueueActions:
     async def get(self, request: api.QueueGet) -> api.OneTask:
         machine = await self._context.machine(request)
         task = machine.get_task(request.id)
-        answer = api.OneTask(self._context.views().task(task))
+        views = self._context.views()
+        answer = api.OneTask(views.task(task))
+        if detached := machine.detached_tasks.get(task):
+            answer.detached = views.detached(detached)
         if machine.host_orders.is_ordered(task):
             answer.order = _place_in_order(machine.host_orders, task)
         return answer

@@ -48,9 +48,10 @@ _SMALL_ANSWERS = (QueuePush.action, KvPut.action, KvDelete.action)
 def new_request_id(request: AdminRequest) -> dict[str, str]:
     """Return the field that makes a retry safe if the answer to a forwarded change is lost.
 
-    Extending a lease is safe to repeat without an id, and then needs no room in a full state.
+    Extending a lease and detaching a task are safe to repeat without an id, and then need no room
+    in a full state.
     """
-    needs_id = not request.request_id and request.action != "queue_extend"
+    needs_id = not request.request_id and request.action not in ("queue_extend", "queue_detach")
     return {"request_id": secrets.token_hex(REQUEST_ID_BYTES)} if needs_id else {}
 
 

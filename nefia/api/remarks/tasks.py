@@ -259,6 +259,38 @@ class HostHeldUp(Notice, tag="host_held_up"):
         return f"{task} waits for a retry and holds up {later}{others}"
 
 
+class CommandOverdue(Notice, tag="command_overdue"):
+    """A command of `nefia queue work --ssh` has no result after an hour, or a minute after the
+    worker's `--time-limit`. It still runs, or its host cannot be reached. The later commands for
+    that host wait."""
+
+    headline = "a command of the queue {queue} is overdue"
+    advice = "nefia queue show {task} prints the command"
+    remedy = (
+        "Read the task with `nefia queue show ID`. If the command hangs, `nefia queue cancel ID` "
+        "stops it. If its host is gone for good, add `--abandon`. If such commands take that long, "
+        "give the worker a `--time-limit`."
+    )
+    alerts = True
+    scope = "cluster"
+    is_replicated = True
+    subject_fields = ("queue",)
+    queue: Public[str]
+    task: int
+    """The id of the oldest such task."""
+    host: Public[str]
+    """Its host."""
+    running_ms: int
+    """How long ago its command has begun."""
+    other_tasks: int
+    """How many other commands are overdue in this queue."""
+
+    def fact(self) -> str:
+        task = _named(self.task, self.host, self.queue)
+        others = f", and {self.other_tasks} more likewise" if self.other_tasks else ""
+        return f"{task} has had no result for {rough_duration(self.running_ms)}{others}"
+
+
 def _named(task: int, host: str, queue: str) -> str:
     for_host = f" for {host}" if host else ""
     return f"task {task}{for_host} in the queue {shlex.quote(queue)}"

@@ -198,7 +198,9 @@ def _change_all(setup: Setup, many: Callable[..., api.Sweep], done: str, **which
     tried = matched - len(overtaken)
     summary = f"{tried} would be {done}" if sweep.dry_run else f"{affected} {done}"
     if affected < tried and not sweep.dry_run:
-        summary += f", and {tried - affected} skipped, since other tasks have their keys now"
+        is_removal = isinstance(sweep, api.QueueRemoveAll)
+        why = "their commands may still run" if is_removal else "other tasks have their keys now"
+        summary += f", and {tried - affected} skipped, since {why}"
     show(counts, f"{sweep.state.capitalize()} tasks: {summary}.")
 
 
@@ -231,11 +233,31 @@ def _change_in_batches(setup: Setup, sweep: api.Sweep, done: str) -> tuple[int, 
 
 @click.command(cls=NefiaCommand)
 @_one_or_all("pending", "leased")
+@click.option(
+    "--abandon",
+    is_flag=True,
+    help="With ID: leave a command that has begun on a host. This is for a host that is gone.",
+)
 @changing
 @pass_setup
-def cancel(setup: Setup, /, **params: Any) -> None:
-    """Cancel a task, or all tasks in a state."""
-    _change_one_or_all(setup, api.QueueCancel, api.QueueCancelAll, "cancelled", **params)
+def cancel(setup: Setup, /, task_id: str | None, abandon: bool, **which: Any) -> None:
+    """Cancel a task, or all tasks in a state.
+
+    If its command has begun on a host, the task stays unfinished until a worker has stopped that.
+    """
+    if task_id is not None and not any(which.values()):
+        answer = setup.answer(api.QueueCancel(task_id, abandon))
+        task = answer.result.task
+        if task.state == "cancelled":
+            _show_state(answer)
+        else:
+            show(answer, f"Task {task.id} is being stopped on {task.host}, and then cancelled.")
+    elif abandon:
+        raise click.UsageError("--abandon takes the ID of one task, and no other selection.")
+    else:
+        _change_one_or_all(
+            setup, api.QueueCancel, api.QueueCancelAll, "cancelled", task_id, **which
+        )
 
 
 @click.command(cls=NefiaCommand)

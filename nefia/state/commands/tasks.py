@@ -246,11 +246,13 @@ class ClaimInSlot(ClaimTasksV4, frozen=True, tag=54):
 
     action = "claim_in_slot"
     level = 11
-    may_differ = ClaimTasksV4.may_differ | {"slot", "counter"}
+    may_differ = ClaimTasksV4.may_differ | {"slot", "counter", "detaches"}
 
     oldest: bool = False
     slot: str = ""
     counter: int = 0
+    detaches: Annotated[bool, Since(12)] = False
+    """The worker begins no task before its `DetachTask` is applied (`state.queue.detached`)."""
 
     @property
     def takes_oldest(self) -> bool:
@@ -283,6 +285,26 @@ class ExtendTask(Command, frozen=True, tag=7):
         task_id(self.id)
         between("token", self.token, 1, limits.MAX_COUNTED)
         lasts("lease", self.lease_ms, limits.MIN_LEASE_MS, limits.MAX_LEASE_MS)
+
+
+class DetachTask(Command, frozen=True, tag=114):
+    """Stores the handle of a leased task whose work begins now (`state.queue.detached`)."""
+
+    action = "queue_detach"
+    level = 12
+    ends_later = True
+
+    id: str
+    token: int
+    handle: str
+    expected_ms: int
+    """How long the work may take before it is overdue; 0 is no limit."""
+
+    def check(self) -> None:
+        task_id(self.id)
+        between("token", self.token, 1, limits.MAX_COUNTED)
+        not_empty("handle", self.handle, limits.MAX_HANDLE_BYTES)
+        lasts("expected", self.expected_ms, 0, limits.MAX_DELAY_MS)
 
 
 class AckTask(Command, frozen=True, tag=8):
@@ -423,7 +445,8 @@ class Exchange(Command, frozen=True, tag=56):
     @property
     def needed_level(self) -> int:
         parts = {type(each) for each in (self, self.claim, *self.reports)}
-        return max(getattr(kind, "level", 0) for kind in parts)
+        level = max(getattr(kind, "level", 0) for kind in parts)
+        return max(level, self.claim.needed_level) if self.claim else level
 
     @property
     def weight(self) -> int:
@@ -435,6 +458,8 @@ class CancelTask(Command, frozen=True, tag=10):
     ends_later = True
 
     id: str
+    abandons: Annotated[bool, Since(12)] = False
+    """A detached task is cancelled at once, and nobody stops its work."""
 
     def check(self) -> None:
         task_id(self.id)

@@ -175,6 +175,11 @@ class HostOrders:
         if self.place_ms(task) != task.created_ms:
             self.move(task, self.place_ms(task))
 
+    def note_begun(self, task: Task) -> None:
+        """Follow a detached task's start, since its attempt may never be reported."""
+        if self.is_ordered(task):
+            self._note_run(task)
+
     def replace(self, old: Task, new: Task) -> None:
         """Follow the change of a task that has a host."""
         if not _has_line(new):

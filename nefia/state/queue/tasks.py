@@ -16,6 +16,8 @@
 | done               | eviction, if it has succeeded    | removed                       |
 | all but leased     | remove                           | removed                       |
 
+A *detached* task, whose work goes on without its worker, differs in some of these (`detached`).
+
 From feature level 11 on, a dead task outlasts its retention until its work is done (`dead`). From
 level 12 on, a successful task may go before its retention ends (`finished`).
 
@@ -63,6 +65,7 @@ from nefia.state.limits import (
 from nefia.state.migrations import entries_format3
 from nefia.state.queue import keys
 from nefia.state.queue.dead import DeadTasks, exit_code_of
+from nefia.state.queue.detached import ABANDONED, AWAITS_STOP, WORKER_VANISHED, DetachedTasks
 from nefia.state.queue.failed import FailedTasks, cut
 from nefia.state.queue.finished import FinishedTasks
 from nefia.state.queue.index import (
@@ -254,6 +257,7 @@ class Queue:
         self.index = TaskIndex(tasks, ready_before, periods)
         self.order = HostOrders(self.table, self.index)
         self.order.add(tasks)
+        self.detached = DetachedTasks()
         self.dead = DeadTasks()
         self.failed = FailedTasks(self.table)
         self._add_failed(tasks)
@@ -533,6 +537,7 @@ class Queue:
         claimed_bytes = 0
         is_ahead = isinstance(command, commands.ClaimInSlot)
         is_in_order = isinstance(command, commands.ClaimInOrder)
+        detaches = isinstance(command, commands.ClaimInSlot) and command.detaches
         takes_oldest = self.format3 or command.takes_oldest
         for taken in range(min(command.limit, MAX_CLAIM_TASKS, self.leases_left(command))):
             if is_in_order:
@@ -562,6 +567,8 @@ class Queue:
             self.last_token += 1
             if task.host:
                 self.order.note_claim(task, is_in_order)
+            if detaches:
+                self.detached.note_claim(task)
             self._replace(task, leased)
             claimed.append(leased)
             if is_alone:
@@ -615,6 +622,14 @@ class Queue:
             return task
         end_ms = max(task.lease_expires_ms, now + command.lease_ms)
         return self._change(task, replace(task, lease_expires_ms=end_ms, updated_ms=now))
+
+    def detach(self, command: commands.DetachTask, now: int) -> Outcome:
+        task = self.leased(command.id, command.token, now)
+        if isinstance(task, Refusal):
+            return task
+        self.detached.begin(task, command, now)
+        self.order.note_begun(task)
+        return TimeOutcome()
 
     def ack(self, command: commands.AckTask, now: int) -> Outcome:
         task = self.leased(command.id, command.token, now)
@@ -676,6 +691,10 @@ class Queue:
         if isinstance(command, commands.PostponeTask):
             attempt -= 1
             self.order.move(task, self.order.place_ms(task))
+        elif self.detached.is_cancelled(task):
+            return self._finish(task, CANCELLED, now, result=b"", error=command.error)
+        else:
+            self.detached.forget(task)
         if attempt >= task.max_attempts:
             return self._finish(task, DEAD, now, result=b"", error=command.error)
         delay_ms = command.retry_after_ms
@@ -723,7 +742,25 @@ class Queue:
             return TasksOutcome((task,), (False,))
         if task.state in (DONE, DEAD):
             return Refusal("conflict", f"Task {task.id} is {task.state.value} already.")
-        return self._finish(task, CANCELLED, now, result=b"", error=task.error)
+        if not self.detached.has_begun(task):
+            return self._finish(task, CANCELLED, now, result=b"", error=task.error)
+        if command.abandons:
+            return self._finish(task, CANCELLED, now, result=b"", error=ABANDONED)
+        return self._ask_for_stop(task, now)
+
+    def _ask_for_stop(self, task: Task, now: int) -> Outcome:
+        """Offer a detached task at once, so that the next free worker stops its work.
+
+        Its lease ends as if it had expired, so a result that is on its way still counts.
+        """
+        if self.detached.is_cancelled(task):
+            return TasksOutcome((task,), (False,))
+        self.detached.cancel(task)
+        self.order.move(task, self.order.place_ms(task))
+        offered = replace(task, state=PENDING, run_at_ms=now, error=AWAITS_STOP, updated_ms=now)
+        if task.state is LEASED:
+            offered = replace(offered, attempt=task.attempt - 1, lease_expires_ms=now)
+        return self._change(task, offered)
 
     def retry(self, command: commands.RetryTask, now: int) -> Outcome:
         task = self.find(command.id)
@@ -776,7 +813,7 @@ class Queue:
     def remove_matching(self, command: commands.RemoveMatchingTasks, _: int) -> Outcome:
         """Remove the matching tasks. Spent keys follow the done tasks, and count as such."""
         tasks, cursor = self._matching(command)
-        removed = [] if command.dry_run else [task for task in tasks if task.state is not LEASED]
+        removed = [] if command.dry_run else [task for task in tasks if not self._is_at_work(task)]
         for task in removed:
             self._remove(task.number)
         if self.keeping and command.state == DEAD and not command.dry_run:
@@ -788,6 +825,9 @@ class Queue:
         freed = self.spent.remove_some(command.queue, MAX_SWEPT_TASKS - len(tasks))
         cursor = str(self.last_task) if self.spent.count(command.queue) else None
         return SweepOutcome(len(tasks) + freed, len(removed) + freed, cursor)
+
+    def _is_at_work(self, task: Task) -> bool:
+        return task.state is LEASED or self.detached.has_begun(task)
 
     def _matching(self, command: commands.SweepTasks) -> tuple[list[Task], str | None]:
         """Return the tasks of one step of a sweep, and the cursor if more follow."""
@@ -802,7 +842,7 @@ class Queue:
         return tasks, None if next(numbers, None) is None else tasks[-1].id
 
     def remove(self, command: commands.RemoveTasks, _: int) -> Outcome:
-        """Remove the tasks that exist. If any of them is leased, none is removed."""
+        """Remove the tasks that exist. If any of them is at work, none is removed."""
         numbers = dict.fromkeys(map(task_number, command.ids))
         tasks = [task for number in numbers if (task := self.table.get(number or 0))]
         if sum([task.size_bytes for task in tasks]) > MAX_NAMED_BYTES:
@@ -810,6 +850,8 @@ class Queue:
         for task in tasks:
             if task.state is LEASED:
                 return Refusal("conflict", f"Task {task.id} is leased to {task.worker}.")
+            if self.detached.has_begun(task):
+                return Refusal("conflict", f"The work of task {task.id} may still run; cancel it.")
         for task in tasks:
             self._remove(task.number)
         return TimeOutcome()
@@ -955,9 +997,15 @@ class Queue:
         return min(times, default=None)
 
     def _lose_lease(self, task: Task, now: int) -> None:
-        """End an expired lease. The attempt counts. The token stays, to answer a late worker."""
+        """End an expired lease. The token stays, to answer a late worker.
+
+        The attempt counts, unless the next worker can go on with it.
+        """
         error = lease_expiry(task.worker)
-        if task.attempt >= task.max_attempts:
+        if self.detached.get(task):
+            waiting = replace(task, state=PENDING, error=WORKER_VANISHED, updated_ms=now)
+            self._replace(task, replace(waiting, attempt=task.attempt - 1))
+        elif task.attempt >= task.max_attempts:
             dead = replace(task, state=DEAD, error=error, updated_ms=now, finished_ms=now)
             self._replace(task, dead)
         else:
@@ -1042,6 +1090,8 @@ class Queue:
         self.index.replace(old, new)
         if new.host:
             self.order.replace(old, new)
+        if self.detached.table.records:
+            self.detached.follow(new)
         if new.state is DEAD:
             self.dead.add(new)
         elif old.state is DEAD:

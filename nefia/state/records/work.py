@@ -348,7 +348,32 @@ class TaskPlace(Value, Record, frozen=True):
         between("time_ms", self.time_ms, 0, limits.MAX_TIME_MS)
 
 
-AboutTasks: TypeAlias = SpentKey | SuccessBlock | RedoneTask | DeadTaskFate | HostOrder | TaskPlace
+class Detached(Value, Record, frozen=True):
+    """Says that the work of an unfinished task goes on without its worker (`queue.detached`)."""
+
+    stored = Stored("detached", type_byte=114, level=12, key=("number",), restore=Restore.REPLACE)
+
+    number: int
+    """The task's number."""
+    handle: str
+    """The text by which a worker finds the work; "" if no work has begun."""
+    since_ms: int
+    """When the handle was stored."""
+    overdue_ms: int
+    """When the work should have ended; 0 if it may take any time."""
+    is_cancelled: bool
+    """True if the work is to be stopped."""
+
+    def check(self) -> None:
+        between("number", self.number, 1, limits.MAX_COUNTED)
+        validation.printable("handle", self.handle, limits.MAX_HANDLE_BYTES)
+        between("since_ms", self.since_ms, 0, limits.MAX_TIME_MS)
+        between("overdue_ms", self.overdue_ms, 0, limits.MAX_TIME_MS + limits.MAX_DELAY_MS)
+
+
+AboutTasks: TypeAlias = (
+    SpentKey | SuccessBlock | RedoneTask | DeadTaskFate | HostOrder | TaskPlace | Detached
+)
 """The records of the queue that a restore carries after the tasks."""
 
 
