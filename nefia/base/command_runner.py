@@ -37,18 +37,6 @@ GROUP_SECONDS = 0.02
 _NO_STOP_SIGNALS = {signal.SIGCHLD, signal.SIGCONT}
 
 
-class Dialogue:
-    """Decides when a command gets its input, and what counts as its output."""
-
-    @property
-    def is_input_due(self) -> bool:
-        return True
-
-    def filter(self, chunk: bytes) -> bytes:
-        """Return the output to keep of a chunk that has been read."""
-        return chunk
-
-
 class CommandRunner:
     """One run of a command, with all processes that it starts."""
 
@@ -59,7 +47,7 @@ class CommandRunner:
         account: Account | None = None,
         text: bytes = b"",
         max_output_bytes: int = MAX_OUTPUT_BYTES,
-        dialogue: Dialogue | None = None,
+        on_output: Callable[[bytes], None] | None = None,
         directory: str | None = None,
         awaits_group: bool = False,
         keepers: ResidentKeepers | None = None,
@@ -95,7 +83,7 @@ class CommandRunner:
         self._directory = directory
         self._text = text
         self._awaits_group = awaits_group
-        self._dialogue = dialogue or Dialogue()
+        self._on_output = on_output
         self._lock = threading.Lock()
         self._keeper: int | None = None
         """The keeper's PID. It is cleared before the keeper is reaped, or gets another command."""
@@ -253,9 +241,9 @@ class CommandRunner:
         poll = select.poll()
         poll.register(output, select.POLLIN)
         poll.register(reports, select.POLLIN)
+        if self._text:
+            poll.register(stdin, select.POLLOUT)
         while True:
-            if self._text and self._dialogue.is_input_due:
-                poll.register(stdin, select.POLLOUT)
             ready = dict(poll.poll())
             if reports.fileno() in ready:
                 break
@@ -283,9 +271,10 @@ class CommandRunner:
     def _read(self, output: FileIO) -> bool:
         """Return whether more output may follow."""
         chunk = os.read(output.fileno(), PIPE_BYTES)
-        kept = self._dialogue.filter(chunk)
-        self.printed_bytes += len(kept)
-        self.output = (self.output + kept)[-self._max_output_bytes :]
+        if self._on_output:
+            self._on_output(chunk)
+        self.printed_bytes += len(chunk)
+        self.output = (self.output + chunk)[-self._max_output_bytes :]
         return bool(chunk)
 
     def _write(self, stdin: FileIO) -> bool:

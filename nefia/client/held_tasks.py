@@ -58,6 +58,7 @@ class Lease:
         self._until = 0.0
         self._time_limit_at = math.inf
         self._was_seen_lost = False
+        self._is_outcome_stored = False
 
     @property
     def held(self) -> bool:
@@ -75,6 +76,11 @@ class Lease:
             )
         if not self.held:
             raise LeaseLost("the lease could not be extended, so another worker may have the task")
+
+
+def is_outcome_stored(lease: Lease) -> bool:
+    """Tell whether the state has taken the result of this lease's attempt, or its failure."""
+    return lease._is_outcome_stored
 
 
 class Phase(Enum):
@@ -239,8 +245,12 @@ class HeldTasks:
         if isinstance(refusal, Overloaded) and self._waits_for_room(held, now):
             return
         del self._all[held]
-        if refusal and held.outcome and held.outcome.report.outcome != "returned":
+        if held.outcome is None or held.outcome.report.outcome == "returned":
+            return
+        if refusal:
             _log.warning("task %s was given up: %s", held.task.id, refusal)
+        else:
+            held.lease._is_outcome_stored = True
 
     def _waits_for_room(self, held: Held, now: float) -> bool:
         """The state gets room only when tasks finish, so no worker may wait for ever."""

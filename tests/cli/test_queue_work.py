@@ -12,8 +12,8 @@ import pytest
 
 import nefia
 from nefia.cli.queue import task_command
+from nefia.cli.queue.attempts import MAX_OUTPUT_BYTES, Secrets
 from nefia.cli.queue.pool import Pool
-from nefia.cli.queue.task_command import MAX_OUTPUT_BYTES, Secrets
 from nefia.client.reports import AttemptFailed
 from nefia.config.schema.services import CommandConfig
 from nefia.guard.ipc import Start

@@ -9,8 +9,9 @@ import tempfile
 import pytest
 
 from nefia.cli.queue import ssh_connections
-from nefia.cli.queue.ssh_command import NoConnection, Route, SshCommand
+from nefia.cli.queue.ssh_command import Login, NoConnection, Route, SshCommand
 from nefia.cli.queue.ssh_connections import Connections
+from tests.waiting import until
 
 pytestmark = pytest.mark.skipif(not shutil.which("ssh"), reason="needs ssh")
 
@@ -18,7 +19,7 @@ pytestmark = pytest.mark.skipif(not shutil.which("ssh"), reason="needs ssh")
 def used(argv, directory, host="web-1"):
     """Return the settings with which ssh would connect, without connecting."""
     ssh = SshCommand(argv)
-    route = ssh.route_to(host, os.environ, directory)
+    route = ssh.route_to(Login(host), os.environ, directory)
     asked = ssh.argv(route.settings, *route.options, "-G", "-T", host)
     shown = subprocess.check_output(asked, text=True)
     return dict(line.partition(" ")[::2] for line in shown.splitlines())
@@ -59,11 +60,11 @@ def test_the_line_that_adds_a_key_has_no_secret_of_a_wrapper():
     assert line.endswith("-F 'a b' web-1 true")
 
 
-IDLE = SshCommand(("sh", "-c", 'case "$*" in *-G*) ;; *) exec sleep 1000 ;; esac', "ssh"))
+IDLE = SshCommand(("sh", "-c", 'case "$*" in *-G*) ;; *) exec cat ;; esac', "ssh"))
 
 
 def use(connections, host):
-    connection = connections.take(host, os.environ)
+    connection = connections.take(Login(host), os.environ)
     connection.is_clean = True
     connections.give_back(connection)
     return connection
@@ -72,10 +73,11 @@ def use(connections, host):
 def test_a_connection_serves_one_attempt_at_a_time():
     with Connections(IDLE, idle_seconds=3600) as connections:
         kept = use(connections, "a")
-        assert connections.take("a", os.environ) is kept
+        assert connections.take(Login("a"), os.environ) is kept
         assert use(connections, "a") is not kept
+        kept.call("true")
         connections.give_back(kept)
-        assert kept.has_ended  # Nobody has said that its command ended cleanly.
+        assert kept.has_ended  # The host has not answered its last call.
 
 
 def test_idle_connections_are_bounded_and_end_with_the_worker(monkeypatch):
@@ -88,19 +90,21 @@ def test_idle_connections_are_bounded_and_end_with_the_worker(monkeypatch):
 
 def test_without_an_idle_time_no_connection_is_kept():
     with Connections(IDLE, idle_seconds=0) as connections:
-        assert use(connections, "a").has_ended
+        first = use(connections, "a")
+        assert use(connections, "a") is not first
+        until(lambda: first.has_ended, "the connection is closed")
 
 
 KILLED_WORKER = """
 import os, signal
-from nefia.cli.queue.ssh_connections import Connections, SshCommand
-connection = Connections(SshCommand(["true"]), 1).take("a", os.environ)
+from nefia.cli.queue.ssh_connections import Connections, Login, SshCommand
+connection = Connections(SshCommand(["true"]), 1).take(Login("a"), os.environ)
 os.kill(os.getpid(), signal.SIGKILL)
 """
 
 
 def test_a_worker_deletes_the_directories_of_killed_workers_only(monkeypatch):
-    with tempfile.TemporaryDirectory(dir="/tmp") as parent:  # A socket needs a short path.
+    with tempfile.TemporaryDirectory() as parent:
         monkeypatch.setenv("TMPDIR", parent)
         monkeypatch.setattr(tempfile, "tempdir", parent)
         os.mkdir(f"{parent}/nefia-ssh-being-made")

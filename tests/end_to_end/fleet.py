@@ -11,13 +11,14 @@ from tests.manual.pages import blocks
 from tests.waiting import until
 
 SSHD = "/usr/sbin/sshd"
-MARKS = "/tmp/nefia-0"
 NEEDS_FLEET = needs(*TOOLS, SSHD, "pgrep")
 SSH_CONFIG = """
 Host late
     Port 23
 Host down
     Port 24
+Host gone
+    Port 25
 Host *
     HostName 127.0.0.1
     IdentityFile {directory}/key
@@ -34,7 +35,8 @@ class Fleet:
         self.host = stack.enter_context(Host())
         self.host.run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", f"{directory}/key")
         self.host.run("mkdir", "/run/sshd")
-        self.host.shell(f"mkdir -p -m 700 {MARKS}", f"mount -t tmpfs -o mode=700 tmpfs {MARKS}")
+        self.home = directory / "home"
+        self.home.mkdir()
         self.config = directory / "fleet.conf"
         self.config.write_text(ssh_config.format(directory=directory))
         self.listen(22)
@@ -53,9 +55,11 @@ class Fleet:
     def listen(self, port):
         key = f"{self.directory}/key"
         options = [f"AuthorizedKeysFile={key}.pub", "StrictModes=no", "ListenAddress=127.0.0.1"]
+        options.append(f"SetEnv=HOME={self.home}")
         words = [word for each in options for word in ("-o", each)]
-        self.host.keep(SSHD, "-D", "-f", os.devnull, "-h", key, "-p", str(port), *words)
+        sshd = self.host.keep(SSHD, "-D", "-f", os.devnull, "-h", key, "-p", str(port), *words)
         until(lambda: self.host.run("ss", "-Hlnt", f"sport = {port}"), "sshd listens")
+        return sshd
 
     def push(self, command, host="", max_attempts=99):
         """By default the command gets a host of its own, on which no earlier one holds it up."""

@@ -8,7 +8,6 @@ from contextlib import ExitStack
 
 import pytest
 
-from nefia.cli.queue.result import OUTCOME_UNKNOWN
 from tests.end_to_end.fleet import NEEDS_FLEET, Fleet
 from tests.lab import faults
 from tests.waiting import at_leisure, until
@@ -16,7 +15,7 @@ from tests.waiting import at_leisure, until
 pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, NEEDS_FLEET]
 
 DROP = 'set -- $SSH_CONNECTION; ss -Hntp "dport = $2" | grep -oP "pid=\\K\\d+" | xargs kill -9'
-"""Kills the sshd of the command's own connection, as a reboot does."""
+"""Kills the sshd of the command's own connection."""
 
 
 @pytest.fixture(scope="module")
@@ -25,27 +24,57 @@ def fleet(tmp_path_factory):
         yield Fleet(tmp_path_factory.mktemp("fleet"), stack)
 
 
-@pytest.mark.parametrize("command", [DROP, "sleep 1000"], ids=["dropped", "time limit"])
-def test_a_command_whose_connection_ends_runs_once(fleet, command):
-    result = fleet.result_of_one_run(*fleet.push(f"echo so far; sleep 1; {command}; sleep 5"))
-    assert (result["exit_code"], result["output"].endswith(OUTCOME_UNKNOWN)) == (255, True)
-    assert result["output"].startswith("so far\n")
+def kill_worker(fleet, task_id, number=signal.SIGKILL):
+    os.kill(int(fleet.task(task_id)["worker"].rpartition(":")[2]), number)
 
 
-def test_a_command_whose_worker_crashes_runs_once(fleet):
-    task_id, begun = fleet.push("sleep 20")
+def test_a_command_whose_connection_ends_has_its_result(fleet):
+    result = fleet.result_of_one_run(*fleet.push(f"echo so far; {DROP}; sleep 1; echo end; exit 3"))
+    assert result == {"exit_code": 3, "output": "so far\nend\n", "omitted_bytes": 0}
+    until(lambda: not [*fleet.home.glob(".nefia-fleet/*")], "the host's files are removed")
+
+
+def test_the_time_limit_stops_a_command_on_its_host(fleet):
+    result = fleet.result_of_one_run(*fleet.push("echo so far; echo $$ >limited; sleep 1000"))
+    assert (result["exit_code"], result["output"].splitlines()[0]) == (124, "so far")
+    assert int((fleet.directory / "limited").read_text()) not in fleet.host.processes()
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
+def test_a_command_outlasts_its_worker_even_with_one_attempt(fleet, number):
+    go = f"go-{number}"
+    task_id, begun = fleet.push(f"until [ -e {go} ]; do sleep 0.1; done; echo end", max_attempts=1)
     until(begun.exists, "the command runs")
-    os.kill(int(fleet.task(task_id)["worker"].rpartition(":")[2]), signal.SIGKILL)
+    kill_worker(fleet, task_id, number)
+    until(lambda: fleet.task(task_id)["state"] == "pending", "the task has no worker")
+    (fleet.directory / go).touch()
     fleet.start_worker()
-    assert fleet.result_of_one_run(task_id, begun)["output"].endswith(OUTCOME_UNKNOWN)
-    assert "unknown" in fleet.daemon.ok("queue", "list", "--failed").splitlines()[-1]
+    assert fleet.result_of_one_run(task_id, begun)["output"] == "end\n"
 
 
 def test_wait_says_that_the_outcome_is_unknown(fleet):
-    words = ("--queue=fleet", "--host=web-1", "--wait", json.dumps(f"{DROP}; sleep 5"))
+    lost = f"rm -r ~/.nefia-fleet; {DROP}; sleep 5"
+    words = ("--queue=fleet", "--host=web-1", "--wait", json.dumps(lost))
     waited = fleet.daemon.cli("queue", "push", *words)
     assert waited.returncode == 1
     assert "unknown outcome" in waited.stderr
+    assert "unknown" in fleet.daemon.ok("queue", "list", "--failed").splitlines()[-1]
+
+
+def test_a_command_that_fills_the_disk_keeps_its_result(fleet):
+    """The first command finds room at first. The second goes to another directory."""
+    fleet.host.run("mount", "-t", "tmpfs", "-o", "size=256k", "tmpfs", str(fleet.home))
+    try:
+        fills = "echo before; sleep 0.2; cat /dev/zero >~/full 2>&-; seq 2000; exit 3"
+        result = fleet.result_of_one_run(*fleet.push(fills))
+        assert result["exit_code"] == 3
+        assert result["output"].startswith("before\n")
+        assert "\n2000\n" in result["output"]
+        fleet.host.run("sh", "-c", f"sleep 2; cat /dev/zero >{fleet.home}/fuller", check=False)
+        result = fleet.result_of_one_run(*fleet.push(f"{DROP}; echo end"))
+        assert result["output"] == "end\n"
+    finally:
+        fleet.host.run("umount", "--lazy", str(fleet.home))
 
 
 def test_a_commands_own_255_is_its_result(fleet):
@@ -92,35 +121,33 @@ def test_a_retry_is_not_overtaken_and_status_says_that_it_holds_up_its_host(flee
     assert (fleet.directory / "installed").read_text() == "v1\nv2\nv0\n"
 
 
-def test_a_command_that_outlives_its_connection_holds_up_its_host(fleet):
-    wait = "until [ -e go ]; do sleep 0.1; done"
-    v1 = fleet.push(f"{DROP}; {wait}; echo v1 >>lost", host="cut")
-    v2 = fleet.push("echo v2 >>lost", host="cut", max_attempts=1)
-    assert fleet.result_of_one_run(*v1)["output"].endswith(OUTCOME_UNKNOWN)
-    until(lambda: f"task {v1[0]} " in fleet.task(v2[0])["error"], "the next waits")
-    (fleet.directory / "go").touch()
-    assert fleet.result_of_one_run(*v2)["exit_code"] == 0
-    assert (fleet.directory / "lost").read_text() == "v1\nv2\n"
-
-
-def test_a_host_goes_on_beside_a_command_that_is_cancelled_or_has_lost_its_mark(fleet):
-    hanging, begun = fleet.push("sleep 1000", host="stuck")
-    lost = fleet.push(f"{DROP}; sleep 1000", host="stuck")
-    last = fleet.push("true", host="stuck")
-    until(begun.exists, "the first command runs")
+def test_a_cancellation_stops_the_command_before_the_next_begins(fleet):
+    slow_to_stop = (
+        "trap 'sleep 1; echo v1 >>stuck; exit' TERM; echo so far; touch ready; sleep 1000"
+    )
+    hanging, _ = fleet.push(slow_to_stop, host="stuck")
+    following = fleet.push("echo v2 >>stuck", host="stuck")
+    until((fleet.directory / "ready").exists, "the first command runs")
     fleet.daemon.ok("queue", "cancel", hanging)
-    fleet.result_of_one_run(*lost)
-    fleet.daemon.ok("queue", "remove", lost[0])
-    behind = f"task {lost[0]} "
-    until(lambda: behind in fleet.task(last[0])["error"], "the last command waits")
-    token = fleet.task(last[0])["token"]
-    until(lambda: fleet.task(last[0])["token"] > token + 1, "it waits on without that task")
-    fleet.host.run("sh", "-c", fleet.task(last[0])["error"].split("`")[1])
-    assert fleet.result_of_one_run(*last)["exit_code"] == 0
+    fleet.result_of_one_run(*following)
+    assert (fleet.directory / "stuck").read_text() == "v1\nv2\n"
+    assert fleet.task(hanging)["state"] == "cancelled"
+    assert "so far" in fleet.task(hanging)["error"]
+
+
+def test_a_command_on_a_host_that_is_gone_waits_until_it_is_abandoned(fleet):
+    sshd = fleet.listen(25)
+    task_id, _ = fleet.push(f"kill {sshd}; sleep 0.5; {DROP}; sleep 1000", host="gone")
+    until(lambda: "Connection refused" in fleet.task(task_id)["error"], "the host is gone")
+    fleet.daemon.ok("queue", "cancel", task_id)
+    until(lambda: "Connection refused" in fleet.task(task_id)["error"], "the stop has failed")
+    assert fleet.task(task_id)["finished_at"] is None
+    fleet.daemon.ok("queue", "cancel", "--abandon", task_id)
+    assert fleet.task(task_id)["state"] == "cancelled"
 
 
 def test_commands_keep_their_order_while_leaders_and_workers_are_killed(tmp_path):
-    """The commands of steps 1 and 4 still run when their outcome is stored as unknown."""
+    """The commands of steps 1 and 4 still run when their worker is killed."""
     hosts = ("a", "b", "c")
     steps = range(6)
     long_steps = (1, 4)
@@ -140,19 +167,20 @@ def test_commands_keep_their_order_while_leaders_and_workers_are_killed(tmp_path
         for step in long_steps:
             for host in hosts:
                 at_leisure(pushed[host, step][1].exists, "the long command runs")
-            worker = int(task("a", step)["worker"].rpartition(":")[2])
+            first = task("a", step)
+            worker = int(first["worker"].rpartition(":")[2])
             with faults.kill(fleet.cluster.wait_leader()):
                 os.kill(worker, signal.SIGKILL)
                 fleet.daemon = fleet.cluster.wait_leader()
                 fleet.start_worker()
-                at_leisure(lambda: task("a", step + 1)["error"], "the next waits")  # noqa: B023
-                assert task("a", step)["result"]["output"].endswith(OUTCOME_UNKNOWN)
+                at_leisure(lambda: task("a", step)["token"] > first["token"], "it is taken over")  # noqa: B023
             (tmp_path / f"go-{step}").touch()
 
         expected = [f"{what} {step}" for step in steps for what in ("begin", "end")]
         at_leisure(lambda: all(task(it, 5)["state"] == "done" for it in hosts), "all have run")
         for host in hosts:
             assert (tmp_path / f"{host}.log").read_text().splitlines() == expected
+        assert {task(*each)["result"]["exit_code"] for each in pushed} == {0}
 
 
 def test_pgrep_in_a_session_finds_only_real_programs(fleet):

@@ -47,9 +47,9 @@ def known_hosts(fleet):
     return fleet.directory / "known_hosts"
 
 
-def masters(fleet, host):
+def logins(fleet, host):
     """Return the processes on the test's own host that keep a connection to `host`."""
-    found = fleet.host.run("pgrep", "-f", f"^ssh .* -N -- {host}$", check=False)
+    found = fleet.host.run("pgrep", "-f", f"^ssh .* -- {host} exec", check=False)
     return {*map(int, found.split())} & {*fleet.host.processes()}
 
 
@@ -99,8 +99,8 @@ def test_a_host_keeps_its_connection_until_that_is_lost(fleet):
     assert output_of(fleet, CLIENT_PORT, "warm") == port
     assert output_of(fleet, CLIENT_PORT, "another") != port
 
-    [master] = masters(fleet, "warm")
-    os.kill(master, signal.SIGKILL)
+    [ssh] = logins(fleet, "warm")
+    os.kill(ssh, signal.SIGKILL)
     assert output_of(fleet, "echo again", "warm") == "again\n"
 
 
@@ -110,7 +110,7 @@ def test_a_cancellation_cuts_off_no_other_host(fleet):
     other = fleet.push(waits, "second")
     until(lambda: begun.exists() and other[1].exists(), "both commands run")
     fleet.daemon.ok("queue", "cancel", cancelled)
-    until(lambda: not masters(fleet, "first"), "the cancelled command's connection is closed")
+    until(lambda: fleet.task(cancelled)["state"] == "cancelled", "the command is stopped")
     (fleet.directory / "go-on").touch()
     assert fleet.result_of_one_run(*other)["exit_code"] == 0
 
@@ -118,7 +118,7 @@ def test_a_cancellation_cuts_off_no_other_host(fleet):
 def test_connections_die_with_their_worker(fleet):
     task_id, begun = fleet.push("true", "orphan")
     fleet.result_of_one_run(task_id, begun)
-    assert masters(fleet, "orphan")
+    assert logins(fleet, "orphan")
     os.kill(int(fleet.task(task_id)["worker"].rpartition(":")[2]), signal.SIGKILL)
-    until(lambda: not masters(fleet, "orphan"), "the connection has ended")
+    until(lambda: not logins(fleet, "orphan"), "the connection has ended")
     fleet.start_worker()

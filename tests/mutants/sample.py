@@ -65,7 +65,7 @@ TARGETS = {
     # send SIGKILL to any process group of the machine.
     "nefia/client/worker.py": "tests/client/",
     "nefia/cli/queue/pool.py": "tests/cli/",
-    "nefia/cli/queue/remote.py": "tests/cli/",
+    "nefia/cli/queue/host_command.py": "tests/cli/",
     "nefia/cli/queue/result.py": "tests/cli/",
     "nefia/cli/queue/task_command.py": "tests/cli/",
     "nefia/cli/queue/work.py": "tests/cli/",

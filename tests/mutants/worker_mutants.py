@@ -4,6 +4,8 @@ from tests.mutants.mistakes import Mutant
 
 WORKER = "nefia/client/worker.py"
 COMMAND = "nefia/cli/queue/task_command.py"
+HOST_COMMAND = "nefia/cli/queue/host_command.py"
+HOST_TESTS = "tests/cli/test_queue_work_ssh.py"
 RUNNER = "nefia/base/command_runner.py"
 ATTEMPT_TESTS = "tests/base/test_attempts.py"
 JOB_TESTS = "tests/node/test_node_running_job.py"
@@ -185,18 +187,32 @@ WORKER_MUTANTS = (
         "::test_an_attempt_waits_until_the_same_worker_has_stopped_the_last_one",
     ),
     _mutant(
-        "a host gets the command before it has answered",
-        "nefia/cli/queue/remote.py",
-        "return self.may_have_begun",
-        "return True",
-        "tests/cli/test_queue_work_ssh.py::test_a_host_that_has_not_answered_never_gets_the_command",
+        "a command runs on its host again after the crash of an old worker",
+        HOST_COMMAND,
+        "if is_lease_expiry(task.error):",
+        "if False:",
+        f"{HOST_TESTS}::test_a_command_whose_worker_has_stored_no_handle_is_not_repeated",
     ),
     _mutant(
-        "a command runs on its host again after a crash",
-        COMMAND,
-        "if self.is_ssh and is_lease_expiry(task.error):",
+        "the next worker ignores the handle",
+        HOST_COMMAND,
+        "if self._work and self._work.handle:",
         "if False:",
-        "tests/cli/test_queue_work_ssh.py::test_a_command_whose_worker_has_died_is_not_repeated",
+        f"{HOST_TESTS}::test_a_stopping_worker_does_not_wait",
+    ),
+    _mutant(
+        "a mark of another boot is believed",
+        HOST_COMMAND,
+        "return is_same_boot and",
+        "return",
+        f"{HOST_TESTS}::test_a_power_loss_that_undoes_the_mark_repeats_nothing",
+    ),
+    _mutant(
+        "a host without the run's files has not begun it",
+        HOST_COMMAND,
+        '{"files", "mark"} <= facts.keys() and ',
+        "",
+        f"{HOST_TESTS}::test_deleted_files_repeat_nothing",
     ),
     _mutant(
         "a job that the stop signal has ended is done",
@@ -208,7 +224,7 @@ WORKER_MUTANTS = (
     _mutant(
         "work in the background is killed",
         COMMAND,
-        "awaits_group=remote is None",
+        "awaits_group=True",
         "awaits_group=False",
         "tests/cli/test_queue_work.py::test_an_attempt_lasts_until_its_process_group_is_empty",
     ),

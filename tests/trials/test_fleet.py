@@ -13,7 +13,6 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from nefia.cli.queue.result import OUTCOME_UNKNOWN
 from tests.lab import faults
 from tests.lab.machines.nspawn import NspawnMachine
 from tests.lab.site import Site
@@ -34,7 +33,7 @@ HOSTS = ("web-1", "web-2", "web-3")
 FAULTS = (*PLANNED, *CRASHES)
 COMMANDS_PER_FAULT = 50
 CONCURRENCY = 8
-"""That of the page's worker, and so the most commands that a crash may leave unknown."""
+"""That of the page's worker."""
 LATE_PUSHES = 5
 """In each round, this many commands are pushed one by one, just as the fault begins."""
 EXEC = "nefia session exec -F /etc/nefia/ssh/fleet.conf"
@@ -78,18 +77,15 @@ def host_of(number: int) -> str:
     return HOSTS[number % len(HOSTS)]
 
 
-def push_and_wait(machine: NspawnMachine, numbers: range) -> int:
-    """Return how many outcomes are unknown. Each other must be printed once, by the right host."""
+def push_and_wait(machine: NspawnMachine, numbers: range) -> None:
+    """Each result must be printed once, by the right host."""
     work = "echo {0} >>begun; sleep 2; echo {0} on $(hostname)"
     batch = [{"queue": "fleet", "host": host_of(n), "payload": work.format(n)} for n in numbers]
     push = ("nefia", "queue", "push", "--wait", "--batch", json.dumps(batch))
     waited = machine.run(*push, check=False)
     expected = [f"{host_of(n)}: {n} on {host_of(n)}" for n in numbers]
-    results = [line for line in waited.stdout.splitlines() if line in expected]
-    unknown = waited.stderr.count("unknown outcome")
-    assert len(set(results)) == len(results) == len(numbers) - unknown, waited
-    assert waited.returncode == (1 if unknown else 0), waited
-    return unknown
+    assert sorted(waited.stdout.splitlines()) == sorted(expected), waited
+    assert waited.returncode == 0, waited
 
 
 def run_through(site: Site, hosts: list[NspawnMachine], fault: Callable, numbers: range) -> None:
@@ -102,18 +98,15 @@ def run_through(site: Site, hosts: list[NspawnMachine], fault: Callable, numbers
     with ThreadPoolExecutor(1 + LATE_PUSHES) as pool:
         waits = [pool.submit(push_and_wait, waiter, early)]
         at_leisure(lambda: sum(n in early for n in starts(hosts)) > CONCURRENCY, "some have ended")
-        done = {task["id"] for task in tasks_of(waiter, "fleet") if task["state"] == "done"}
         waits += [pool.submit(push_and_wait, waiter, range(n, n + 1)) for n in late]
         assert not waits[0].done(), "the fault must strike during the work"
         strike(site, leader, fault)
-        unknown = sum(wait.result() for wait in waits)
+        for wait in waits:
+            wait.result()
     counts = starts(hosts)
-    assert all(counts[number] <= 1 for number in numbers), counts
-    assert unknown <= (CONCURRENCY if fault in CRASHES else 0)
+    assert all(counts[number] == 1 for number in numbers), counts
     for task in tasks_of(site.healthy(), "fleet")[-len(numbers) :]:
-        if task["id"] in done or fault in PLANNED:
-            assert task["attempt"] == 1, task
-    print(f"{unknown} of {len(numbers)} commands have an unknown outcome.")
+        assert task["attempt"] == 1, task
 
 
 def test_a_session_behaves_as_ssh_does(site: Site, hosts):
@@ -162,7 +155,20 @@ def test_no_command_is_lost_and_the_session_resumes(site: Site, hosts, session, 
         assert node.type(f"{EXEC} {session} -- pwd") == directory
     after_the_pages_own = tasks_of(site.machines[0], "fleet")[len(HOSTS) :]
     stored = [task["result"]["output"] for task in after_the_pages_own]
-    known = [each for each in stored if not each.endswith(OUTCOME_UNKNOWN)]
-    assert len(set(known)) == len(known)
-    assert set(known) <= {f"{n} on {host_of(n)}\n" for n in starts(hosts)}
-    assert len(stored) >= len(starts(hosts))
+    assert sorted(stored) == sorted(f"{n} on {host_of(n)}\n" for n in starts(hosts))
+
+
+@pytest.mark.parametrize("lingers", [False, True])
+def test_logind_spares_the_command_of_a_user_who_lingers(site: Site, hosts, lingers):
+    host = hosts[2]
+    host.write("etc/systemd/logind.conf", "[Login]\nKillUserProcesses=yes\n")
+    host.run("systemctl", "restart", "systemd-logind")
+    host.run("loginctl", "enable-linger" if lingers else "disable-linger", "deploy")
+    host.run("pkill", "-u", "deploy", "sshd", check=False)  # A kept connection is an old login.
+    command = "pkill -u deploy sshd; sleep 5; echo end"
+    words = ("--queue=fleet", f"--host={host}", "--wait", json.dumps(command))
+    waited = site.healthy().run("nefia", "queue", "push", *words, check=False)
+    if lingers:
+        assert (waited.returncode, waited.stdout) == (0, "end\n"), waited
+    else:
+        assert "loginctl enable-linger" in waited.stdout, waited

@@ -143,16 +143,26 @@ class _Follower:
             if task.finished_at is not None:
                 del self._unfinished[task_id]
                 yield answer
-            elif (order := answer.result.order) and order.waits_for:
-                if order.waits_for not in self._unfinished:
-                    self._show_waiting(task, f"task {order.waits_for} comes first on that host.")
-            elif task.error and not task.attempt:
-                self._show_waiting(task, task.error)
-            elif task.error:
-                self._show_failed_attempt(task)
-            elif task.state == "pending":
+            elif not self._explain(answer.result) and task.state == "pending":
                 waiting.append(task)
         self._unclaimed.watch(waiting)
+
+    def _explain(self, found: OneTask) -> bool:
+        """Say once what holds up an unfinished task. Return False if nothing is known to."""
+        task = found.task
+        if found.order and (earlier := found.order.waits_for):
+            if earlier not in self._unfinished:
+                self._show_waiting(task, f"task {earlier} comes first on that host.")
+        elif found.detached and found.detached.handle:
+            if task.state == "pending":
+                self._show_waiting(task, task.error)
+        elif task.error and not task.attempt:
+            self._show_waiting(task, task.error)
+        elif task.error:
+            self._show_failed_attempt(task)
+        else:
+            return False
+        return True
 
     def _read(self, task_id: str, timeout: float) -> Answer[OneTask]:
         try:

@@ -1,6 +1,7 @@
 """Runs the workers of `nefia queue work`, each in a thread, and stops them in time.
 
-A stop has three steps. At the signal, the workers stop claiming. A second before the timeout, the
+A stop has three steps. At the signal, the workers stop claiming, and return the commands that go
+on without them on a host. A second before the timeout, the
 commands that still run are stopped, and their tasks returned. At the timeout the process exits,
 even if no daemon has taken the last reports. Those tasks return when their leases expire.
 """
@@ -15,7 +16,8 @@ from pathlib import Path
 
 from nefia.base.errors import NoDaemon
 from nefia.cli.output import note
-from nefia.cli.queue.task_command import LOOK_SECONDS, TaskCommand
+from nefia.cli.queue.attempts import Attempts
+from nefia.cli.queue.task_command import LOOK_SECONDS
 from nefia.client.admin_client import connect
 from nefia.client.worker import Worker
 from nefia.config.queue_worker import RETURN_SECONDS
@@ -24,9 +26,7 @@ STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
 
 class Pool:
-    def __init__(
-        self, workers: Sequence[Worker], command: TaskCommand, stop_timeout: float
-    ) -> None:
+    def __init__(self, workers: Sequence[Worker], command: Attempts, stop_timeout: float) -> None:
         self._workers = workers
         self._command = command
         self._stop_timeout = stop_timeout
@@ -66,6 +66,7 @@ class Pool:
             worker.stop()
 
     def _finish(self) -> None:
+        self._command.begin_stop()
         last_chance = time.monotonic() + self._stop_timeout - RETURN_SECONDS
         while self._is_working() and self._signals < 2 and time.monotonic() < last_chance:
             time.sleep(LOOK_SECONDS)

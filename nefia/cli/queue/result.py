@@ -1,11 +1,12 @@
 """The result that `nefia queue work` stores, and that `nefia queue push --wait` reads."""
 
 import msgspec
+from msgspec.structs import replace
 
 from nefia.api.queue import DROPPED, Task, is_lease_expiry
 
 OUTCOME_UNKNOWN = "[The outcome is unknown: the host has not reported the command's end.]\n"
-"""The last line of the output if ssh has ended while the remote command may have been running.
+"""The last line of the output if the command may have begun on its host, and has left no result.
 
 This cannot be a field of `CommandResult`: the `--wait` of 0.5.0 takes a result with an unknown
 field for a success.
@@ -36,6 +37,11 @@ class CommandResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
             output += "\n"
         return CommandResult(exit_code, output + OUTCOME_UNKNOWN, self.omitted_bytes)
 
+    def with_line(self, sentence: str) -> CommandResult:
+        """Return the result with a sentence of the worker's at the end of its output."""
+        lines = [self.output.removesuffix("\n")] if self.output else []
+        return replace(self, output="\n".join([*lines, f"[{sentence}]", ""]))
+
     def notes(self) -> list[str]:
         """Return what a reader of the output has to know, in sentences."""
         notes = []
@@ -55,11 +61,10 @@ class CommandResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
 
     def with_notes_as_output(self) -> CommandResult:
         """Return the result with its notes at the end of the output, instead of in fields."""
-        output = self.output
-        if notes := self.notes():
-            lines = [output.removesuffix("\n")] if output else []
-            output = "\n".join([*lines, *(f"[{each}]" for each in notes), ""])
-        return CommandResult(self.exit_code, output, self.omitted_bytes)
+        result = CommandResult(self.exit_code, self.output, self.omitted_bytes)
+        for sentence in self.notes():
+            result = result.with_line(sentence)
+        return result
 
     def without_output(self) -> CommandResult:
         """Return a short form of the result, for when the replicated state is at its size limit."""

@@ -4,10 +4,10 @@
 service cannot write that file, so every key would be the first, and a host with a changed key would
 get the command. A writable file is no cure, since each node has its own. So the worker uses `yes`.
 
-A `ControlPath` in the home directory cannot be written either, so the worker shares connections by
-itself (`ssh_connections`). The ssh for a `ProxyJump` gets none of the command's options, except for
-`-F`. So a host behind a jump host gets a configuration of the worker's, which includes the
-operator's.
+A `ControlPath` in the home directory cannot be written either, and the worker keeps its connections
+without one (`ssh_connections`). The ssh for a `ProxyJump` gets none of the command's options,
+except for `-F`. So a host behind a jump host gets a configuration of the worker's, which includes
+the operator's.
 """
 
 import getopt
@@ -39,6 +39,13 @@ class NoConnection(Exception):
 
 
 @dataclass(frozen=True)
+class Login:
+    host: str
+    user: str = ""
+    """Empty if ssh's configuration decides."""
+
+
+@dataclass(frozen=True)
 class Route:
     """What the worker adds to the operator's command for one host."""
 
@@ -60,11 +67,12 @@ class SshCommand:
         self._given = _parsed(self._options) if "ssh" in names else None
         """The value of each of ssh's options. None if the command does not show them."""
 
-    def route_to(self, host: str, environment: Mapping[str, str], directory: Path) -> Route:
+    def route_to(self, login: Login, environment: Mapping[str, str], directory: Path) -> Route:
         """A file may be written to `directory`. Raises NoConnection and OSError."""
-        found = self._resolve(host, environment)
+        host = login.host
+        settings = [f"User={login.user}"] if login.user else []
+        found = self._resolve(host, environment, settings)
         for_jumps = ["ControlPath=none"]
-        settings = []
         if found.get("stricthostkeychecking") == "accept-new":
             settings.append("StrictHostKeyChecking=yes")
             for_jumps.append("StrictHostKeyChecking=yes")

@@ -1,30 +1,38 @@
-"""`nefia queue work`: its options. `pool` runs the workers, and `task_command` each task."""
+"""`nefia queue work`: its options. `pool` runs the workers.
+
+`task_command` runs a task on this machine, and `host_command` on a host.
+"""
 
 import os
 import shutil
 import socket
-from contextlib import nullcontext
-from functools import partial
+from contextlib import AbstractContextManager
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
-from nefia.base.errors import InvalidArgument, NefiaError
+from nefia.base.errors import InvalidArgument
 from nefia.cli.completion import queue_names
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import duration, streaming
 from nefia.cli.output import note
 from nefia.guard import STOP_TIMEOUT
+lazy from nefia.cli.queue.attempts import Attempts, Secrets
+lazy from nefia.cli.queue.host_command import HostCommand, HostWorker
 lazy from nefia.cli.queue.pool import Pool
 lazy from nefia.cli.queue.ssh_command import SshCommand
 lazy from nefia.cli.queue.ssh_connections import Connections
-lazy from nefia.cli.queue.task_command import Secrets, TaskCommand
+lazy from nefia.cli.queue.task_command import TaskCommand
 lazy from nefia.client.typed_client import Client
 lazy from nefia.client.worker import Worker
 
 MAX_CONCURRENCY = 64
 """Each worker keeps a connection to the daemon, which limits their number."""
 MAX_EXIT_CODE = 255
+STOPPING_SECONDS = 60.0
+"""How long after its time limit a command on a host raises a notice."""
+MAX_EXPECTED_SECONDS = 365 * 86400.0
 
 
 def _exit_codes(
@@ -37,14 +45,6 @@ def _exit_codes(
         return frozenset(valid[word.strip()] for word in text.split(","))
     except KeyError:
         raise click.BadParameter("write exit codes from 1 to 255, such as 75,255") from None
-
-
-def _is_cancelled(client: Client, task_id: str) -> bool:
-    """A task that has gone does not count. Its retention may have ended while its command runs."""
-    try:
-        return client.task(task_id).state == "cancelled"
-    except NefiaError:
-        return False
 
 
 @click.command(cls=NefiaCommand)
@@ -69,7 +69,8 @@ def _is_cancelled(client: Client, task_id: str) -> bool:
     default="1h",
     metavar="DURATION",
     callback=duration,
-    help="Stop a command after this long, and fail the attempt. By default, 1h; 0 is no limit.",
+    help="Stop a command after this long, and fail the attempt. By default, 1h; 0 is no limit. "
+    "With --ssh, it then has the exit code 124, and the default only raises a notice.",
 )
 @click.option("--raw", is_flag=True, help="Pass a payload that is a string as text, not as JSON.")
 @click.option(
@@ -77,7 +78,8 @@ def _is_cancelled(client: Client, task_id: str) -> bool:
     "is_ssh",
     is_flag=True,
     help="COMMAND is ssh with its options. Run each payload with it on the task's host, and retry "
-    "only if the payload has not begun. A host's payloads run one at a time, in order.",
+    "only if the payload has not begun. A host's payloads run one at a time, in order, and go on "
+    "without the worker.",
 )
 @click.option(
     "--unordered",
@@ -90,7 +92,7 @@ def _is_cancelled(client: Client, task_id: str) -> bool:
     metavar="DURATION",
     callback=duration,
     help="With --ssh: how long a host's connection waits for its next payload. By default, 1m; 0 "
-    "logs in anew for each.",
+    "logs in again for each.",
 )
 @click.option(
     "--retry-on",
@@ -148,7 +150,8 @@ def work(setup: Setup, /, command: tuple[str, ...], **options: Any) -> None:
     code and the end of its output are stored in the task.
 
     On SIGTERM or Ctrl-C, running commands may finish. Those that still run a second before
-    --stop-timeout is over, or at a second signal, are stopped and their tasks returned.
+    --stop-timeout is over, or at a second signal, are stopped and their tasks returned. With
+    --ssh, the tasks are returned at once, and the next worker collects their results.
     """
     if not options["queue"]:  # The cause is often an unset shell variable.
         raise click.UsageError("--queue must not be empty.")
@@ -162,43 +165,68 @@ def work(setup: Setup, /, command: tuple[str, ...], **options: Any) -> None:
             hint="give the program and each argument as a word of its own, or use sh -c",
         )
     secrets = Secrets(os.environ, options["masked"])
-    retry_on = options["retry_on"]
-    if options["is_ssh"] and retry_on is None:
-        retry_on = frozenset()
-    client = Client(options["socket"] or setup.socket_path())
-    in_order = options["is_ssh"] and not options["unordered"]
-    connections = None
-    if options["is_ssh"]:
-        connections = Connections(SshCommand(command), options["keep_connections"])
-    task_command = TaskCommand(
-        argv=command,
-        secrets=secrets,
-        is_ssh=options["is_ssh"],
-        is_cancelled=partial(_is_cancelled, client) if in_order else None,
-        connections=connections,
-        is_raw=options["raw"],
-        prints_output=options["print_output"],
-        time_limit=options["time_limit"] or None,
-        lease_seconds=options["lease"],
-        retry_on=retry_on,
-        retry_after=options["retry_after"],
-    )
     if secrets.names:
         note(f"In the commands' output, *** replaces the values of {', '.join(secrets.names)}.")
+    client = Client(options["socket"] or setup.socket_path())
+    attempts: Attempts
+    helpers: AbstractContextManager[object]
+    if options["is_ssh"]:
+        attempts = _on_hosts(command, secrets, client, options)
+        helpers = attempts.connections
+    else:
+        attempts = _on_this_machine(command, secrets, options)
+        helpers = attempts.keepers
+    kind = HostWorker if options["is_ssh"] else Worker
     workers = [
-        Worker(
+        kind(
             client,
             options["queue"],
-            task_command.run,
+            attempts.run,
             name=options["worker"] or f"{socket.gethostname()}:{os.getpid()}",
             host=options["host"],
             or_no_host=options["or_no_host"],
             lease=options["lease"],
-            # After a crash, nobody could tell that such a task has not begun on its host.
+            # A command that waits behind another would keep its host idle.
             claim_ahead=not options["is_ssh"],
-            in_order=in_order,
+            in_order=options["is_ssh"] and not options["unordered"],
         )
         for _ in range(options["concurrency"])
     ]
-    with task_command.keepers, connections or nullcontext():
-        Pool(workers, task_command, options["stop_timeout"]).run(client.socket)
+    with helpers:
+        Pool(workers, attempts, options["stop_timeout"]).run(client.socket)
+
+
+def _on_this_machine(
+    command: tuple[str, ...], secrets: Secrets, options: dict[str, Any]
+) -> TaskCommand:
+    return TaskCommand(
+        argv=command,
+        secrets=secrets,
+        is_raw=options["raw"],
+        prints_output=options["print_output"],
+        time_limit=options["time_limit"] or None,
+        lease_seconds=options["lease"],
+        retry_on=options["retry_on"],
+        retry_after=options["retry_after"],
+    )
+
+
+def _on_hosts(
+    ssh: tuple[str, ...], secrets: Secrets, client: Client, options: dict[str, Any]
+) -> HostCommand:
+    """Only a limit that the operator has written stops a command, which may be an upgrade."""
+    expected_seconds = options["time_limit"]
+    source = click.get_current_context().get_parameter_source("time_limit")
+    limit = None
+    if expected_seconds and source is not ParameterSource.DEFAULT:
+        limit = expected_seconds
+        expected_seconds = min(limit + STOPPING_SECONDS, MAX_EXPECTED_SECONDS)
+    return HostCommand(
+        client=client,
+        connections=Connections(SshCommand(ssh), options["keep_connections"]),
+        secrets=secrets,
+        time_limit=limit,
+        expected_seconds=expected_seconds,
+        retry_on=options["retry_on"] or frozenset(),
+        retry_after=options["retry_after"],
+    )
