@@ -145,17 +145,20 @@ def test_closing_a_tunnels_file(path):
 def advice_about(unit):
     """Yield the advice of each condition whose template has a command with its unit."""
     for kind in (declared(StatusWarning) | declared(Notice)).values():
-        if re.search(r"ctl [^,]*\{unit", kind.advice):
+        if re.search(r"ctl [^,]*\{unit", kind.step):
             fields = dict.fromkeys(kind.__struct_fields__, "x") | {"unit": unit}
             remark: Remark = kind(**fields)
-            yield remark.advised()
+            yield remark.plain_remedy()
 
 
 @pytest.mark.parametrize("unit", UNITS)
 def test_commands_about_a_unit(unit):
     failed = {"Id": unit, "ActiveState": "failed", "Result": "exit-code", "Job": ""}
     texts = [*advice_about(unit), logs._archive("app", unit, "shop"), systemd_units._no_gate(unit)]
-    texts += [systemd_units._why_ended(failed), about_units.UnitStillGated(unit, (unit,)).advised()]
+    texts += [
+        systemd_units._why_ended(failed),
+        about_units.UnitStillGated(unit, (unit,)).plain_remedy(),
+    ]
     assert len(texts) >= 7
     for text in texts:
         command = re.findall(r"(?:system|journal)ctl [^,]*?\.service'?", text)[-1]

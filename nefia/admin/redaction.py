@@ -16,6 +16,7 @@ from nefia.api.eligibility import Fitness
 from nefia.api.history import HistoryEvent, LastFailover, Switchover
 from nefia.api.members import Members
 from nefia.api.public import HIDDEN, in_words, public, public_data, whole
+from nefia.api.remarks import remedy_of
 from nefia.api.services import ServiceDetail, ServiceStatus
 from nefia.api.status import Status
 
@@ -38,7 +39,7 @@ def redacted[T](result: T) -> T:
 
 def _condition(condition: Condition) -> Condition:
     shown = public(condition)
-    return replace(condition, message=shown.message, data=shown.data)
+    return replace(condition, message=shown.message, data=shown.data, remedy=remedy_of(shown))
 
 
 def _status(status: Status) -> Status:

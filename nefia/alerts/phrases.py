@@ -1,4 +1,4 @@
-"""The headline and the sentence for one condition in a message.
+"""The headline, the sentence and the step for one condition in a message.
 
 They are made from its public data alone, so that no message holds a program's output.
 """
@@ -6,7 +6,7 @@ They are made from its public data alone, so that no message holds a program's o
 import ipaddress
 import re
 
-from nefia.api.public import in_words, public_fact, public_title
+from nefia.api.public import in_words, public_fact, public_remedy, public_title
 from nefia.base.text import names_node, printable
 from nefia.state.cluster.conditions import LocatedCondition
 
@@ -39,9 +39,15 @@ def headline_of(located: LocatedCondition) -> str:
 
 
 def sentence_of(located: LocatedCondition) -> str:
-    """Return what is wrong. A message adds the remedy, and so needs no other advice."""
+    """Return what is wrong."""
     said = printable(safe(public_fact(located.condition)), MAX_SENTENCE_CHARACTERS)
     return _with_node(located.node_id, said.removesuffix("."))
+
+
+def step_of(located: LocatedCondition) -> str:
+    """Return what to do."""
+    said = safe(public_remedy(located.condition)) or "Run nefia why."
+    return printable(said, MAX_SENTENCE_CHARACTERS)
 
 
 def _with_node(node_id: str, said: str) -> str:

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from nefia.alerts.message import MAX_BODY_CHARACTERS, MAX_TITLE_CHARACTERS, Message, Tone
 from nefia.alerts.news import News
-from nefia.alerts.phrases import headline_of, safe, sentence_of
+from nefia.alerts.phrases import headline_of, safe, sentence_of, step_of
 from nefia.alerts.situation import Clients, Situation, is_crashing
 from nefia.api.history import Failover
 from nefia.api.judgement import is_vital
@@ -242,9 +242,8 @@ def _beginning(situation: Situation, located: LocatedCondition) -> _Item:
         return _machine(situation, located)
     if stopped := situation.stopped_service(located):
         return _stopped(stopped)
-    remedy = located.kind.remedy.replace("`", "") or "Run nefia why."
     headline = headline_of(located)
-    paragraph = f"{sentence_of(located)}. {remedy} [{located.condition.code}]"
+    paragraph = f"{sentence_of(located)}. {step_of(located)} [{located.condition.code}]"
     if located.key in situation.holding:
         return _Item(headline, paragraph)
     if located.key in situation.gone:
@@ -265,12 +264,11 @@ def _machine(situation: Situation, located: LocatedCondition) -> _Item:
             f"nefia cluster resume {node}."
         )
     elif fault and fault.is_stopped:
-        said = f"{node} is down: its daemon was stopped. Start the daemon, or the machine."
+        said = f"{node} is down: its daemon was stopped. {step_of(located)}"
     elif fault and fault.dials_in:
-        said = f"{node} is up, but {situation.leader} cannot connect to it. {fault.first_step()}"
+        said = f"{node} is up, but {situation.leader} cannot connect to it. {step_of(located)}"
     else:
-        remedy = MemberUnreachable.remedy.replace("`", "")
-        said = f"{node} is down, or cut off from {situation.leader}. {remedy}"
+        said = f"{node} is down, or cut off from {situation.leader}. {step_of(located)}"
     return _Item(_brief(situation, located), f"{said} [{located.condition.code}]")
 
 

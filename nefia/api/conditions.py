@@ -5,7 +5,7 @@ from msgspec.structs import asdict
 
 from nefia.api.action import Read, ReadResult
 from nefia.api.judgement import impact_of
-from nefia.api.remarks import Coded, Remark, declaration_of
+from nefia.api.remarks import Coded, Remark, declaration_of, remedy_of
 from nefia.api.remarks.node import PendingWarning
 
 
@@ -39,7 +39,8 @@ class Condition(Coded, kw_only=True):
     since: str
     """When the leader recorded its beginning. Empty in a verdict if it has not."""
     remedy: str
-    """What to do. Empty if only a later version knows the code."""
+    """What to do in this case, with commands in backticks. Empty if there is nothing to do, or if
+    only a later version knows the code."""
     is_outage: bool
     """True if clients are affected."""
     is_gone: bool = False
@@ -54,7 +55,7 @@ class Condition(Coded, kw_only=True):
             **asdict(condition),
             node_id=node_id,
             since=since,
-            remedy=declaration_of(condition).remedy,
+            remedy=remedy_of(condition),
             is_outage=impact_of(condition).is_outage,
         )
 

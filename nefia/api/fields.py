@@ -1,5 +1,6 @@
 """Helpers to mark the fields of this package's structs, and to find the declared subclasses."""
 
+import re
 from collections.abc import Iterator
 from functools import cache
 from typing import Annotated, TypeAlias, TypeVar, get_args
@@ -10,6 +11,10 @@ T = TypeVar("T")
 
 HIDDEN = "[shown only by the nefia command]"
 """Stands in for a text that is not `Public`."""
+_HIDDEN_REASON = re.compile(
+    rf"([:;]|, since|, because) {re.escape(HIDDEN)}( and \d+ more)?(?=$| ?[.;)])"
+    rf"| \({re.escape(HIDDEN)}\)"
+)
 
 _PUBLIC = sentinel("_PUBLIC")
 Public: TypeAlias = Annotated[T, _PUBLIC]
@@ -24,6 +29,12 @@ output or a client's public address.
 def public_fields(kind: type[Struct]) -> frozenset[str]:
     """Return the names of the fields that are declared as `Public[...]`."""
     return frozenset(each.name for each in structs.fields(kind) if _PUBLIC in get_args(each.type))
+
+
+def whole(sentence: str) -> str:
+    """Return a public sentence without its hidden reasons, or "" if it lacks more than those."""
+    said = _HIDDEN_REASON.sub("", sentence)
+    return "" if HIDDEN in said else said
 
 
 def always_sent[T](default: T) -> T:

@@ -267,7 +267,7 @@ class DiskLow(Happening, tag="disk_low"):
     size_bytes: Size
 
     def __str__(self) -> str:
-        return str(LowDisk(self.free_bytes, self.size_bytes))
+        return LowDisk(self.free_bytes, self.size_bytes).fact()
 
 
 class MemoryLow(Happening, tag="memory_low"):

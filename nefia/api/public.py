@@ -16,15 +16,12 @@ from msgspec.structs import asdict, replace
 from nefia.api.conditions import remark_of
 from nefia.api.fields import HIDDEN as HIDDEN
 from nefia.api.fields import public_fields
-from nefia.api.remarks import Cause, Coded, Remark, declared, kind_of
+from nefia.api.fields import whole as whole
+from nefia.api.remarks import Cause, Coded, Remark, declared, kind_of, remedy_of
 from nefia.api.remarks.causes import ChecksFail, Requested
 from nefia.api.services import Fencing
 
 _CAUSES = declared(Cause)
-_HIDDEN_REASON = re.compile(
-    rf"([:;]|, since|, because) {re.escape(HIDDEN)}( and \d+ more)?(?=$| ?[.;)])"
-    rf"| \({re.escape(HIDDEN)}\)"
-)
 
 
 def public(coded: Coded) -> Coded:
@@ -39,13 +36,20 @@ def public(coded: Coded) -> Coded:
 def _message(remark: Remark) -> str:
     if isinstance(remark, Cause):  # It is a part of another sentence, which can do without it.
         return whole(str(remark)) or HIDDEN
-    return "; ".join(filter(None, (_fact(remark), whole(remark.advised()))))
+    return remark.with_step(remark.shown_fact())
 
 
 def public_fact(coded: Coded) -> str:
     """Return what is wrong, as far as anybody may read it."""
     remark = remark_of(coded)
-    return _fact(public_data(remark)) if remark else _unread(coded)
+    return cast(Remark, public_data(remark)).shown_fact() if remark else _unread(coded)
+
+
+def public_remedy(coded: Coded) -> str:
+    """Return what to do, without backticks, as far as anybody may read it."""
+    if remark := remark_of(coded):
+        return cast(Remark, public_data(remark)).plain_remedy()
+    return remedy_of(coded).replace("`", "")
 
 
 def public_title(coded: Coded) -> str:
@@ -55,10 +59,6 @@ def public_title(coded: Coded) -> str:
     return title or re.split(r"; |\. ", public_fact(coded))[0]
 
 
-def _fact(remark: Remark) -> str:
-    return whole(remark.fact()) or remark.title() or in_words(remark.code())
-
-
 def _unread(coded: Coded) -> str:
     """Only a later version knows its code, or its data have not fitted into the history."""
     return in_words(coded.code) or "an older version reports a problem"
@@ -66,12 +66,6 @@ def _unread(coded: Coded) -> str:
 
 def in_words(code: str) -> str:
     return code.replace("_", " ")
-
-
-def whole(sentence: str) -> str:
-    """Return a public sentence without its hidden reasons, or "" if it lacks more than those."""
-    said = _HIDDEN_REASON.sub("", sentence)
-    return "" if HIDDEN in said else said
 
 
 def public_data(value: Any, is_public: bool = False) -> Any:

@@ -349,11 +349,16 @@ def _steps(text: bytes) -> bytes:
     return b"".join(text.translate(_STEPS, _NO_STRUCTURE).split(b'"')[::2])
 
 
+def capitalized(text: str) -> str:
+    """Return it with a capital. Unlike `str.capitalize`, leave the rest as it is."""
+    return text[:1].upper() + text[1:]
+
+
 def first_sentence(text: str) -> str:
     """Return it with a capital and a period, unless it begins with a command."""
     said = re.split(r"(?<=\S)\. (?=[A-Z]|nefia )", text)[0].removesuffix(".")
     if not said.startswith("nefia "):
-        said = said[:1].upper() + said[1:]
+        said = capitalized(said)
     return said and f"{said}."
 
 

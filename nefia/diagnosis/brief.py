@@ -41,8 +41,7 @@ def brief(verdict: Verdict, status: Status) -> Iterator[str]:
         else:
             label = "pending" if all(map(_is_under_way, fold.causes)) else first.level
             yield f"{label}: {_facts(fold.causes)}"
-            if action := _action(fold, status):
-                yield f"  {action}"
+            yield from (f"  {each}" for each in _actions(fold, status) if each)
         if first.code:
             yield f"  code: {first.code}"
         for code in dict.fromkeys(each.code for each in fold.consequences):
@@ -102,25 +101,20 @@ def _facts(causes: list[Condition]) -> str:
     return "; ".join(said)
 
 
-def _action(fold: Fold, status: Status) -> str:
+def _actions(fold: Fold, status: Status) -> list[str]:
+    """Return one action for the whole fold, or one for each cause if they differ."""
     first = fold.causes[0]
     if first.level == "ignored" or (status.hint and first.code == NotAVoter.code()):
-        return ""
+        return []
     steps = [each.text for each in explanation(status) if each.level == STEP]
     if steps and _is_about_own_state(fold, status):
-        return first_sentence(steps[0])
-    own_step, *others = dict.fromkeys(map(_first_step, fold.causes))
-    # If the causes need different steps, only the general one fits them all.
-    return _general_step(first) if others else own_step
+        return [first_sentence(steps[0])]
+    return [*dict.fromkeys(map(_first_step, fold.causes))]
 
 
 def _first_step(condition: Condition) -> str:
     remark = condition.read(PendingWarning) or remark_of(condition)
-    return remark.first_step() if remark else _general_step(condition)
-
-
-def _general_step(condition: Condition) -> str:
-    return first_sentence(condition.remedy.replace("`", ""))
+    return remark.first_step() if remark else first_sentence(condition.remedy.replace("`", ""))
 
 
 def _is_about_own_state(fold: Fold, status: Status) -> bool:

@@ -9,7 +9,7 @@ has that warning. The command line works out the verdict itself, so it needs nei
 daemon of its own version.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Literal, Protocol, TypeAlias, Unpack
 
@@ -21,8 +21,10 @@ from nefia.api.cluster import ServiceList
 from nefia.api.conditions import Condition, GetConditions, concerned_node, remark_of, subject_of
 from nefia.api.folding import folded
 from nefia.api.judgement import can_hit_clients, judge
-from nefia.api.remarks import Coded, Impact, declaration_of
+from nefia.api.remarks import Coded, Impact, declaration_of, remedy_of
+from nefia.api.remarks.daemon import RenewByHand
 from nefia.api.remarks.faults import MemberUnreachable, ServiceDown, ServiceMissing
+from nefia.api.remarks.remark import StatusFault
 from nefia.api.services import ServiceStatus
 from nefia.api.status import Status
 from nefia.base.errors import NefiaError
@@ -73,16 +75,14 @@ def verdict_of(
     explanation += why.explanation(status, leader_services)
     explanation += (_recorded_sentence(each) for each in conditions if not each.is_seen_here)
     explanation = _with_consequences_marked(explanation, conditions)
-    next_step = "\n".join(each.text for each in explanation if each.level == STEP)
-    if not next_step and (first := _most_pressing(conditions)):
-        where = f" on {first.node_id}" if first.node_id else ""
-        next_step = f"What to do about {first.code}{where}: {first.remedy}"
-        explanation = _advised_once(explanation, first, Sentence(next_step, STEP))
+    own_steps = [each.text for each in explanation if each.level == STEP]
+    steps = [*_steps(conditions, has_own_steps=bool(own_steps))]
+    explanation += (Sentence(each, STEP) for each in steps)
     return Verdict(
         is_ok=is_ok,
         affected=affected,
         summary=summary,
-        next_step=next_step,
+        next_step="\n".join(own_steps or steps[:1]),
         conditions=conditions,
         explanation=explanation,
     )
@@ -152,7 +152,9 @@ def _merged(status: Status, own: list[Coded], recorded: list[Condition]) -> list
             continue  # This node no longer sees it, so it is over.
         if other.code == MemberUnreachable.code() and other.node_id == node:
             continue  # A node that can read this is either back, or has an old copy of the record.
-        conditions.append(replace(other, is_seen_here=False))
+        # A daemon of 0.10.0 sends only the general remedy.
+        remedy = remedy_of(other) or other.remedy
+        conditions.append(replace(other, is_seen_here=False, remedy=remedy))
     return sorted(conditions, key=lambda each: _urgency(each, status))
 
 
@@ -162,14 +164,14 @@ def _urgency(condition: Condition, status: Status) -> tuple[bool, int]:
 
 
 def _recorded_sentence(condition: Condition) -> Sentence:
-    text = f"Recorded {condition.where_and_when}: {condition.level}: {condition.message}"
+    text = f"Recorded {condition.where_and_when}: {condition.level}: {why.statement(condition)}"
     return Sentence(text.removesuffix(".") + ".", condition.level, condition.code)
 
 
 def _with_consequences_marked(
     explanation: list[Sentence], conditions: Sequence[Condition]
 ) -> list[Sentence]:
-    """Otherwise the reader may follow a consequence's advice before that of its cause."""
+    """Tell the reader which conditions need no step of their own."""
     folds = folded(conditions)
     causes = {each.code for fold in folds for each in fold.causes}
     consequences = {each.code for fold in folds for each in fold.consequences} - causes
@@ -244,33 +246,21 @@ def _of_services(conditions: Iterable[Coded]) -> str:
 # What to do.
 
 
-def _most_pressing(conditions: Sequence[Condition]) -> Condition | None:
-    """Return the condition to repair first. A cause comes before its consequences."""
+def _steps(conditions: Sequence[Condition], *, has_own_steps: bool) -> Iterator[str]:
+    """Yield the step for each pressing cause, the most urgent first. A consequence needs none.
+
+    `has_own_steps` says that `why` has worked out steps from all of this node's evidence.
+    """
     for fold in folded(conditions):
         first = fold.causes[0]
-        is_pressing = first.is_problem or (first.level == "notice" and declaration_of(first).alerts)
-        if is_pressing and first.remedy:
-            return first
-    return None
-
-
-def _advised_once(
-    explanation: list[Sentence], condition: Condition, remedy: Sentence
-) -> list[Sentence]:
-    """End with the condition's remedy, unless its sentence ends with better advice.
-
-    Advice with names or a command is better. Advice without them is only the remedy in short.
-    """
-    remark = remark_of(condition)
-    advice = remark.advised() if remark else ""
-    if not (remark and advice and advice in condition.message):
-        return [*explanation, remedy]
-    if advice != remark.advice:
-        return explanation
-    shortened = [
-        replace(each, text=each.text.replace(f"; {advice}", ""))
-        if each.code == condition.code
-        else each
-        for each in explanation
-    ]
-    return [*shortened, remedy]
+        is_covered = has_own_steps and issubclass(declaration_of(first), StatusFault | RenewByHand)
+        if is_covered or not why.is_pressing(first):
+            continue
+        nodes_by_remedy: dict[str, list[str]] = {}
+        for each in fold.causes:
+            remark = remark_of(each)
+            if remedy := remark.plain_remedy() if remark else each.remedy:
+                nodes_by_remedy.setdefault(remedy, []).append(each.node_id)
+        for remedy, nodes in nodes_by_remedy.items():
+            where = f" on {', '.join(dict.fromkeys(nodes))}" if all(nodes) else ""
+            yield f"What to do about {first.code}{where}: {remedy}"

@@ -14,7 +14,7 @@ from nefia.api import faults as found
 from nefia.api.conditions import subject_of
 from nefia.api.faults import LeaderServices as LeaderServices
 from nefia.api.members import Members
-from nefia.api.remarks import Coded, Fault
+from nefia.api.remarks import Coded, Fault, declaration_of, fact_of
 from nefia.api.remarks.causes import FailedRecently, GaveUpOnService
 from nefia.api.remarks.daemon import (
     CaExpired,
@@ -27,6 +27,7 @@ from nefia.api.remarks.faults import LogInRepair, NodeUnfit, NoLeader, NotAVoter
 from nefia.api.remarks.net import OwnAddressMissing, RaftPortUnreachable
 from nefia.api.services import ServiceStatus
 from nefia.api.status import NOTHING_LISTENS, SnapshotOffer, Status
+from nefia.base.text import capitalized
 
 LAG_ENTRIES = 1000
 """A node that has more committed entries left to apply is reported as lagging."""
@@ -70,7 +71,9 @@ def explanation(status: Status, leader_services: LeaderServices = None) -> list[
     worded = {each.code for each in said if isinstance(each, Sentence)}
     said += (_stated(each.coded()) for each in faults if each.code() not in worded)
     for each in status.warnings_first():
-        said.append(Sentence(_capitalized(f"{each.level}: {each.message}"), each.level, each.code))
+        said.append(
+            Sentence(_capitalized(f"{each.level}: {statement(each)}"), each.level, each.code)
+        )
     for by_hand in status.find(RenewByHand):
         said += map(_step, by_hand.steps())
     return [Sentence(each) if isinstance(each, str) else each for each in said]
@@ -79,6 +82,18 @@ def explanation(status: Status, leader_services: LeaderServices = None) -> list[
 def explain(status: Status, leader_services: LeaderServices = None) -> list[str]:
     """Return the text of the `explanation`."""
     return [each.text for each in explanation(status, leader_services)]
+
+
+def is_pressing(condition: Coded) -> bool:
+    """Return whether somebody has to act: on a fault, a warning, or a notice that alerts."""
+    if condition.level == "notice":
+        return declaration_of(condition).alerts
+    return condition.level in ("fault", "warning")
+
+
+def statement(condition: Coded) -> str:
+    """Return the condition's clause. The verdict ends with the steps of the pressing ones."""
+    return fact_of(condition) if is_pressing(condition) else condition.message
 
 
 def own_conditions(status: Status, leader_services: LeaderServices = None) -> list[Coded]:
@@ -294,11 +309,8 @@ def _restore_quorum(status: Status) -> str:
             "data directory, start the daemon, and add the node on the leader. On a surviving "
             "node, run the nefia cluster recover --follow command that the recovery printed."
         )
-    if any(status.find(RenewalRefused)):
-        return (
-            f"Start all members, since the one that refuses {status.node_id} may not know yet that "
-            f"it was added. If {status.node_id} was removed, stop its daemon or invite it again."
-        )
+    if refusal := next(status.find(RenewalRefused), None):
+        return refusal.plain_remedy()
     if any([*status.find(kind)] for kind in (CertificateExpired, CaExpired, MembersExpired)):
         is_stuck = any(status.find(RenewByHand))
         return "Expired certificates keep the nodes apart, and no data is lost. " + (
@@ -535,8 +547,8 @@ def _fault(kind: type[Fault], clause: str) -> Sentence:
 
 
 def _stated(fault: Coded) -> Sentence:
-    begins_with_id = fault.message.startswith(f"{fault.data.get('node')} ")
-    text = _sentence(fault.message) if begins_with_id else _capitalized(fault.message)
+    fact = fact_of(fault)
+    text = _sentence(fact) if fact.startswith(f"{fault.data.get('node')} ") else _capitalized(fact)
     return Sentence(text, "fault", fault.code)
 
 
@@ -546,4 +558,4 @@ def _step(text: str) -> Sentence:
 
 def _capitalized(clause: str) -> str:
     """Make a sentence of a clause that begins with a word, rather than with a node's id."""
-    return _sentence(clause[:1].upper() + clause[1:])
+    return _sentence(capitalized(clause))

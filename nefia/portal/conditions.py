@@ -8,7 +8,7 @@ from nefia.api.folding import Fold, folded
 from nefia.api.hub.machines import Machines
 from nefia.api.portal_words import fact_of, title_of
 from nefia.api.public import HIDDEN
-from nefia.api.remarks import Remark, access, answers, dns, node, rechecks, tunnels
+from nefia.api.remarks import Remark, access, answers, declaration_of, dns, node, rechecks, tunnels
 from nefia.api.remarks.causes import IsDrained
 from nefia.api.remarks.faults import MemberUnreachable
 
@@ -82,20 +82,20 @@ def _entry(fold: Fold, cluster: Machines) -> Entry:
     first = fold.causes[0]
     remark = remark_of(first)
     link = LINKS.get(type(remark)) if remark else None
-    remedy = first.remedy
+    # If the causes need different steps, only the general one fits them all.
+    is_same = all(each.remedy == first.remedy for each in fold.causes)
+    remedy = first.remedy if is_same else declaration_of(first).general_remedy()
     titles = [title_of(each) for each in fold.causes]
     step = ""
     if _is_maintenance(fold.causes, cluster):
         titles = [f"{each.node_id} is off for maintenance" for each in fold.causes]
         step = "Switch it on again when you are done."
     elif isinstance(remark, MemberUnreachable) and remark.is_stopped and len(fold.causes) == 1:
-        remedy = f"{remark.first_step()} The alert waits a few minutes, in case it comes back."
-    elif isinstance(remark, MemberUnreachable) and remark.dials_in and len(fold.causes) == 1:
-        remedy = remark.first_step().replace("nefia why", "`nefia why`")
+        remedy += " The alert waits a few minutes, in case it comes back."
     elif _is_due_to_maintenance(remark) and cluster.allows_maintenance:
         link = _MAINTENANCE
     elif _is_due_to_maintenance(remark):
-        remedy = node.DrainForgotten.remedy
+        remedy = node.DrainForgotten.general_remedy()
     if step or link in _DONE_IN_PORTAL:
         remedy = ""
     is_cut = any(HIDDEN in str(each.data) for each in fold.causes)

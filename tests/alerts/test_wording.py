@@ -13,7 +13,7 @@ from nefia.alerts.phrases import headline_of, sentence_of
 from nefia.alerts.situation import Situation
 from nefia.api.history import DevicesBack, Failover
 from nefia.api.judgement import impact_of
-from nefia.api.public import HIDDEN
+from nefia.api.public import HIDDEN, public_remedy
 from nefia.api.remarks import Coded, Impact, causes, kind_of
 from nefia.api.remarks.alerts import AlertChannelFails
 from nefia.api.remarks.answers import DevicesSilent, NetworkSilent
@@ -57,10 +57,8 @@ def test_a_failover_and_its_dead_machine() -> None:
         "office: node-1 is down",
         "Clients are served by node-2. The services moved from node-1 to node-2 (no heartbeat); "
         "they paused for 1.1 s. If another machine fails, the cluster stops.\n\n"
-        "node-1 is down, or cut off from node-2. Check that machine's power and network. If it is "
-        "up, run nefia why there, which looks for a stopped or frozen daemon, a firewall, a "
-        "changed address, a full disk or a lack of CPU. If it is gone for good, replace it "
-        "(docs/operate/members.md). [member_unreachable]\n\n"
+        "node-1 is down, or cut off from node-2. "
+        f"{MemberUnreachable('node-1').plain_remedy()} [member_unreachable]\n\n"
         "This was at 1970-01-01T00:00:00Z. For the details, run nefia cluster conditions.",
         "warning",
     )
@@ -144,7 +142,7 @@ def test_each_condition_is_sent_with_its_code_and_remedy() -> None:
     for condition in examples:
         located, kind = LocatedCondition("node-2", condition), kind_of(condition.code)
         began, ended = told(begun=[located]), told(ended=[located])
-        assert kind.remedy.replace("`", "")[:30] in began.body
+        assert public_remedy(condition) in began.body
         assert f"[{condition.code}]" in began.body
         impact = impact_of(condition)
         assert ("NOT served" in began.body) == (impact is Impact.OUTAGE)

@@ -131,7 +131,7 @@ def test_check_names_the_warning_of_another_member_and_passes(tmp_path: Path) ->
     with FakeDaemon(tmp_path, status=status(BOTH), service_list=on_leader(), conditions=recorded):
         result = run("status", "--check")
     assert result.exit_code == 0
-    assert result.stderr.startswith(f"warning: recorded for node-3 at NOON: {WARNING}\n")
+    assert result.stderr.startswith(f"warning: recorded for node-3 at NOON: {WARNING.fact()}\n")
 
 
 def test_a_service_that_is_down_comes_first_on_a_follower(tmp_path: Path) -> None:
@@ -350,7 +350,7 @@ class TestCodes:
     def test_check_names_the_code_that_fails_it(self, tmp_path: Path, form: str) -> None:
         result = checked(tmp_path, status(BOTH, WARNING), on_leader(), "-o", form)
         assert result.exit_code == 3
-        assert result.stderr.startswith(f"degraded: {WARNING}\n  code: low_disk\n")
+        assert result.stderr.startswith(f"degraded: {WARNING.fact()}\n  code: low_disk\n")
 
     def test_an_ignored_warning_passes_and_stays_visible(self, tmp_path: Path) -> None:
         result = checked(tmp_path, ignoring(status(BOTH, WARNING), WARNING), on_leader())
@@ -361,15 +361,15 @@ class TestCodes:
         assert len(result.stdout.splitlines()) == 4
         assert result.stderr == (
             "verdict: No client is known to be affected.\n"
-            f"warning: {WARNING}\n  Free space on that disk, or enlarge it.\n  code: low_disk\n"
-            f"notice: {NOTICE}\n  {NOTICE.first_step()}\n  code: {NOTICE.code()}\n"
+            f"warning: {WARNING.fact()}\n  {WARNING.first_step()}\n  code: low_disk\n"
+            f"notice: {NOTICE.fact()}\n  {NOTICE.first_step()}\n  code: {NOTICE.code()}\n"
             "For more, run nefia why.\n"
         )
 
     def test_why(self, tmp_path: Path) -> None:
         with FakeDaemon(tmp_path, status=status(BOTH, WARNING), service_list=on_leader()):
             text, data = run("cluster", "why"), run("cluster", "why", "-o", "json")
-        assert f"Warning: {WARNING}.\n  code: low_disk\n" in text.stdout
+        assert f"Warning: {WARNING.fact()}.\n  code: low_disk\n" in text.stdout
         assert json.loads(data.stdout)["remarks"] == [to_builtins(WARNING.coded())]
 
 

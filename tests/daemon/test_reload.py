@@ -17,7 +17,7 @@ async def test_services_apply_at_once_and_other_keys_wait_for_a_restart(tmp_path
     assert [each.name for each in reloaded.config.services] == ["app"]
     assert reloaded.config.task_retention == running.task_retention
     assert str(reloading.warning).startswith("task_retention changed")
-    assert str(reloading.warning).endswith("once the daemon is restarted")
+    assert reloading.warning.fact().endswith("once the daemon is restarted")
 
 
 async def test_a_service_that_needs_longer_timeouts_waits_for_the_restart(tmp_path: Path) -> None:

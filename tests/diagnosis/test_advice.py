@@ -5,12 +5,17 @@ import re
 import pytest
 from msgspec.structs import replace
 
+from nefia.admin.redaction import redacted
 from nefia.alerts.phrases import MAX_HEADLINE_CHARACTERS
-from nefia.api.public import HIDDEN, in_words, public, public_title
+from nefia.api.conditions import Condition, Conditions
+from nefia.api.fields import public_fields
+from nefia.api.public import HIDDEN, in_words, public, public_remedy, public_title
 from nefia.api.remarks import Remark
+from nefia.api.remarks.gateways import GatewayBlocked
 from nefia.api.remarks.node import PendingWarning, StateNearlyFull
+from nefia.node.conditions.own_events import beginning_of
 from tests.diagnosis.advice import unconditional_steps
-from tests.node.conditions import DECLARED, example
+from tests.node.conditions import ALERTING, DECLARED, example
 
 FULL_STATES = [
     StateNearlyFull(0.9, limit, parts, queue, state)
@@ -35,7 +40,7 @@ def test_a_destructive_step_says_first_when_it_applies():
     found = {
         (each.code(), step)
         for each in EXAMPLES
-        for text in (str(each), each.remedy)
+        for text in (str(each), each.plain_remedy(), each.general_remedy())
         for step in unconditional_steps(text)
     }
     assert sorted(found) == []
@@ -57,9 +62,55 @@ def codes_of(examples):
     return sorted({each.code() for each in examples})
 
 
-def test_the_fact_is_apart_from_the_advice():
+def test_the_fact_is_apart_from_the_step():
     assert codes_of(it for it in EXAMPLES if type(it).__str__ is not Remark.__str__) == []
     assert codes_of(each for each in EXAMPLES if "`" in str(each)) == []
+
+
+def test_a_step_is_a_clause_that_begins_with_a_word():
+    def is_poor(step):
+        return step.endswith(".") or not re.match(r"[a-z{]|$", step)
+
+    assert codes_of(it for it in EXAMPLES if is_poor(it.step) or is_poor(it.chosen_step())) == []
+
+
+def test_the_runbook_says_what_to_do_about_whatever_alerts():
+    assert [code for code, kind in ALERTING.items() if not kind.general_remedy()] == []
+
+
+def test_no_step_begins_by_sending_the_reader_of_why_to_why():
+    assert [code for code, kind in ALERTING.items() if kind.step.startswith("run `nefia why")] == []
+
+
+def test_data_is_never_taken_for_a_template():
+    text = "{0}`"
+    for kind in DECLARED.values():
+        remark = example(kind, text)
+        assert remark.plain_remedy().count("`") == remark.plain_remedy().count(text), kind.code()
+
+
+def test_a_public_remedy_has_no_hidden_text():
+    for kind in DECLARED.values():
+        remark = example(kind)
+        hidden = [it for it in kind.__struct_fields__ if it not in public_fields(kind)]
+        secrets = {it: getattr(example(kind, "secret"), it) for it in hidden}
+        coded = replace(remark, **secrets).coded()
+        [shown] = redacted(Conditions(conditions=[Condition.of(coded, "n1", "")])).conditions
+        for text in (shown.remedy, public_remedy(coded)):
+            assert "secret" not in text.replace("client's secret", ""), kind.code()
+            assert HIDDEN not in text, kind.code()
+
+
+def test_a_hidden_value_gives_way_to_its_name_and_a_pointer():
+    blocked = GatewayBlocked("vpn", "nftables", "nft insert rule", "")
+    assert blocked.plain_remedy().endswith(": nft insert rule")
+    assert "COMMAND" in public_remedy(blocked.coded())
+    assert "nefia why" in public_remedy(blocked.coded())
+
+
+def test_a_declared_event_gets_all_its_fields_from_its_condition():
+    for kind in (each for each in DECLARED.values() if each.event):
+        assert beginning_of(example(kind).coded(), "n1").code() == kind.event
 
 
 def test_whatever_alerts_or_is_a_problem_has_one_short_action():
@@ -74,7 +125,7 @@ def test_no_action_sends_the_reader_of_status_back_to_it():
 
 def test_no_sentence_has_the_code_of_a_condition():
     code = re.compile(rf"\b({'|'.join(each for each in DECLARED if '_' in each)})\b")
-    assert codes_of(each for each in EXAMPLES if code.search(f"{each} {each.remedy}")) == []
+    assert codes_of(each for each in EXAMPLES if code.search(f"{each} {each.remedy()}")) == []
 
 
 def test_a_reader_without_a_shell_gets_a_title_and_no_holes():

@@ -74,7 +74,7 @@ def test_conditions_of_one_code_are_one_line_with_all_names_and_figures():
     other = replace(WARNING, free_bytes=2**28)
     history = recorded(WARNING, "node-2"), recorded(other, "node-3")
     [line] = [each for each in lines(status(BOTH, WARNING), *history) if "warning" in each]
-    assert line.startswith(f"warning: node-1, node-2: {WARNING}; node-3: the disk")
+    assert line.startswith(f"warning: node-1, node-2: {WARNING.fact()}; node-3: the disk")
     assert "only 0.2 of 16.0 GiB" in line
     assert line.endswith("(recorded NOON)")
 
@@ -118,9 +118,11 @@ def test_a_dead_member_that_never_had_the_ca_key_does_not_hide_its_loss():
     assert len(folds(recorded(MemberUnreachable("node-3")), lost)) == 2
 
 
-def test_causes_that_need_different_steps_get_the_general_one():
+def test_causes_that_need_different_steps_get_one_each():
     history = [recorded(TunnelNeedsRestart(each), "node-2") for each in ("wg0", "wg1")]
-    assert "nefia service restart SERVICE" in lines(status(BOTH), *history)[2]
+    first, second = lines(status(BOTH), *history)[2:4]
+    assert "nefia service restart wg0" in first
+    assert "nefia service restart wg1" in second
 
 
 def test_the_cause_with_the_better_action_heads_the_fold():

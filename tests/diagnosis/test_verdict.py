@@ -12,8 +12,9 @@ from nefia.api.remarks.gateways import GatewayBlocked, GatewayWithoutNat
 from nefia.api.remarks.node import DisksStalled, MemberNotFenced
 from nefia.api.remarks.ports import PortDiverted
 from nefia.api.remarks.roles import RoleContested
+from nefia.api.remarks.units import UnitNotReloaded
 from nefia.diagnosis.verdict import verdict_of
-from nefia.diagnosis.why import degradations
+from nefia.diagnosis.why import STEP, degradations
 from tests.diagnosis.statuses import (
     BOTH,
     FAILED,
@@ -52,7 +53,7 @@ def test_the_full_disk_of_another_member():
     verdict = verdict_of(FOLLOWER, [RUNNING], [recorded(WARNING, "node-3")])
     assert not verdict.is_ok
     assert verdict.affected == "nobody"
-    assert verdict.next_step == f"What to do about low_disk on node-3: {WARNING.remedy}"
+    assert verdict.next_step == f"What to do about low_disk on node-3: {WARNING.plain_remedy()}"
 
 
 @pytest.mark.parametrize(
@@ -200,17 +201,46 @@ def test_a_fault_that_only_a_later_daemon_knows_fails_the_check():
 
 
 @pytest.mark.parametrize("code", [code for code, kind in DECLARED.items() if kind.alerts])
-def test_why_gives_the_advice_or_the_remedy_but_not_both(code):
+def test_why_gives_the_fact_and_the_step_once_each(code):
     remark = example(DECLARED[code])
     verdict = verdict_of(FOLLOWER, [RUNNING], [recorded(remark, "node-2")])
     said = " ".join(each.text for each in verdict.explanation)
-    has_advice = bool(remark.advised()) and f"; {remark.advised()}" in said
-    assert has_advice != (remark.remedy in said)
-    assert verdict.next_step.endswith(remark.remedy)
+    assert said.count(remark.fact().removesuffix(".") + ".") == 1
+    assert said.count(remark.plain_remedy()) == 1
+    assert str(remark) == remark.fact() or str(remark) not in said
+    assert verdict.next_step.endswith(remark.plain_remedy())
+
+
+def test_each_cause_gets_its_own_step_and_a_consequence_none():
+    history = [
+        recorded(MemberNotFenced("node-3")),
+        recorded(example(FencingFailed), "node-3"),
+        recorded(UnitNotReloaded("a.service"), "node-2"),
+        recorded(UnitNotReloaded("a.service"), "node-3"),
+        recorded(UnitNotReloaded("b.service"), "node-3"),
+    ]
+    explanation = verdict_of(FOLLOWER, [RUNNING], history).explanation
+    fencing, first, second = (each.text for each in explanation if each.level == STEP)
+    assert "fencing_failed on node-3:" in fencing
+    assert "on node-2, node-3: See journalctl -u a.service" in first
+    assert "on node-3: See journalctl -u b.service" in second
+
+
+def test_a_condition_that_0_10_0_has_recorded_gets_todays_step():
+    remark = UnitNotReloaded("a.service")
+    old = replace(
+        recorded(remark, "node-2"),
+        message=f"{remark.fact()}; see its journal",
+        remedy="Read `journalctl -u UNIT` on that node.",
+    )
+    verdict = verdict_of(FOLLOWER, [RUNNING], [old])
+    assert "journalctl -u a.service" in verdict.next_step
+    assert "journalctl -u a.service" in verdict.conditions[0].remedy
+    assert not any("see its journal" in each.text for each in verdict.explanation)
 
 
 def test_a_standby_shows_the_command_that_opens_the_leaders_firewall():
     blocked = GatewayBlocked("vpn", "the chain inet own forward", "nft insert", "")
     verdict = verdict_of(FOLLOWER, [RUNNING], [recorded(blocked, "node-2")])
     assert verdict.summary == "Clients of vpn are affected."
-    assert verdict.explanation[-1].text.endswith("save that with your rules: nft insert.")
+    assert verdict.explanation[-1].text.endswith("save that with your rules: nft insert")

@@ -442,7 +442,7 @@ class TestRemarks:
     def test_each_has_its_code_and_warnings_come_first(self):
         shown = status(BOTH, NOTICE, WARNING)
         assert explanation(shown)[-2:] == [
-            Sentence(f"Warning: {WARNING}.", "warning", "low_disk"),
+            Sentence(f"Warning: {WARNING.fact()}.", "warning", "low_disk"),
             Sentence(f"Notice: {NOTICE}.", "notice", NOTICE.code()),
         ]
         assert degradations(shown) == [str(WARNING)]

@@ -60,15 +60,6 @@ def newest(cluster: Cluster) -> int:
 # The declarations.
 
 
-def test_whatever_alerts_says_what_to_do() -> None:
-    assert [code for code, kind in ALERTING.items() if not kind.remedy.endswith(".")] == []
-
-
-def test_no_remedy_begins_by_sending_the_reader_of_why_to_why() -> None:
-    first = {code: kind.remedy.partition(". ")[0] for code, kind in ALERTING.items()}
-    assert [code for code, sentence in first.items() if "why`" in sentence] == []
-
-
 def test_a_declaration_names_only_what_exists() -> None:
     for code, kind in ALERTING.items():
         assert {*kind.follows_from} <= ALERTING.keys() - {code}, code
@@ -172,7 +163,7 @@ async def test_a_lasting_warning_is_written_once(alone: Cluster) -> None:
     await trio.sleep(200)
     assert alone.up["n1"].machine.applied_index == index
     [shown] = (await alone.ask("n1", "conditions"))["conditions"]
-    assert (shown["message"], shown["remedy"]) == (str(OF_NODE), ReloadFailed.remedy)
+    assert (shown["message"], shown["remedy"]) == (str(OF_NODE), OF_NODE.remedy())
 
 
 async def test_an_ignored_warning_alerts_nobody_until_it_is_no_longer_ignored(
@@ -287,7 +278,7 @@ async def test_a_dead_task_alerts_until_it_is(alone: Cluster, how: str) -> None:
     await trio.sleep(LASTED)
     status = alone.up["n1"].node.status()
     assert degradations(status) == []
-    assert re.search(f"web in the queue nightly .* nefia queue show {task} ", status.notices[0])
+    assert re.search(f"web in the queue nightly .* nefia queue show {task},", status.notices[0])
     assert told(alone) == ["+tasks_dead"]
     if how == "retried":
         await alone.ask("n1", "queue_retry", id=task)
@@ -393,7 +384,7 @@ async def test_a_dead_task_outlasts_other_successes_and_a_restart(nursery: trio.
     await alone.restart("n1")
     await alone.new_leader()
     assert (await alone.ask("n1", "queue_get", id=task))["task"]["state"] == "dead"
-    assert f"nefia queue show {task} " in alone.up["n1"].node.status().notices[0]
+    assert f"nefia queue show {task}," in alone.up["n1"].node.status().notices[0]
     assert told(alone) == ["+tasks_dead"]
 
 

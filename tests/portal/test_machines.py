@@ -90,7 +90,7 @@ async def test_nothing_that_a_program_has_printed_is_shown(three):
     three.office.cluster.up["n1"].node.conditions.add_source(lambda: warnings)
     await trio.sleep(40)
     page = await (await three.admin()).open("/machines")
-    assert PeersNotSet.remedy.replace("`", "") in page.text
+    assert PeersNotSet.general_remedy().replace("`", "") in page.text
     assert "Alerts are failing" in page.text
     assert "hunter2" not in str(await (await three.office.admin())("machines"))
 

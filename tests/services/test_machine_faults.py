@@ -117,7 +117,7 @@ def test_status_has_a_fault_unless_the_file_accepts_it(ignored, level):
 )
 def test_the_advised_service_is_valid(workdir, unit):
     fault = UnitPartsUnlisted("db.service", (unit,), {unit: {"data": ("/var/lib/a: 'b'",)}})
-    entry = re.search(r"\{.*\}", fault.advised())[0]
+    entry = re.search(r"\{.*\}", fault.plain_remedy())[0]
     path = workdir / "nefia.yaml"
     path.write_text(f"services:\n  - {entry}\n")
     [service] = load(path, state_dir=str(workdir), environ={}, is_root=os.geteuid() == 0).services
@@ -142,7 +142,7 @@ async def advice_on_a_part(loaded, monkeypatch, of_unit, keys, likely):
     monkeypatch.setattr(unit_review, "likely_directories", lambda unit: likely)
     service = {"name": "db", "kind": "systemd", "unit": "db.service", **keys}
     [fault] = await systemd_units.faults(loaded(service).services, TrioNodeClock())
-    return service, fault.advised()
+    return service, fault.plain_remedy()
 
 
 @pytest.mark.parametrize(

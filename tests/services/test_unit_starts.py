@@ -72,4 +72,4 @@ def test_a_record_of_promotions_that_is_newer_or_corrupt_is_not_used(tmp_path, v
     ("key", "cure"), [("ExecStart", "a Quadlet"), ("OnFailure", "Type=oneshot")]
 )
 def test_the_cure_for_work_outside_the_fence_depends_on_its_key(key, cure):
-    assert cure in UnitLeavesFence(UNIT, key, "another unit").advised()
+    assert cure in UnitLeavesFence(UNIT, key, "another unit").plain_remedy()

@@ -1,4 +1,4 @@
-"""Faults, warnings, notices and causes. Each has a stable code, data, and a sentence.
+"""Faults, warnings, notices and causes. Each has a stable code, data, and its words.
 
 `worded.py` and `remark.py` have the base classes. Every other module declares the remarks of one
 subject. `node.conditions` explains how a remark becomes an alert.
@@ -31,7 +31,9 @@ __all__ = [
     "StatusWarning",
     "declaration_of",
     "declared",
+    "fact_of",
     "kind_of",
+    "remedy_of",
 ]
 
 
@@ -65,3 +67,17 @@ def kind_of(code: str) -> type[Remark] | None:
 def declaration_of(condition: Coded) -> type[Remark]:
     """Return the condition's class. A code that only a later version knows is a plain warning."""
     return kind_of(condition.code) or StatusWarning
+
+
+def fact_of(condition: Coded) -> str:
+    """Return what is wrong, without the step. If the data cannot be read, return the message."""
+    kind = kind_of(condition.code)
+    remark = condition.read(kind) if kind else None
+    return remark.shown_fact() if remark else condition.message
+
+
+def remedy_of(condition: Coded) -> str:
+    """Return what to do. Data that cannot be read gives the general remedy, and a new code ""."""
+    kind = declaration_of(condition)
+    remark = condition.read(kind)
+    return remark.remedy() if remark else kind.general_remedy()

@@ -11,9 +11,9 @@ class AccessNotApplied(StatusWarning, tag="access_not_applied"):
     """The kernel lacks a change of the access rules or of the peers' groups."""
 
     headline = "{service}: a change of access is not in force"
-    remedy = (
-        "Repair nftables on the leader. `nefia why` there has the error. If the change "
-        "cannot wait, move the hub with `nefia cluster transfer-leader`."
+    step = (
+        "repair nftables on the leader. If the change cannot wait, move the hub with `nefia "
+        "cluster transfer-leader`"
     )
     says = (
         "{service}: a change of access is not in force, since {error}. Until it is, the earlier "
@@ -38,11 +38,10 @@ class GroupLost(_DeviceList, tag="access_group_lost"):
     reach nothing until they get a group."""
 
     headline = "{service}: devices have lost their group, and reach nothing"
-    remedy = (
-        "Give a machine a group with `nefia tunnel set`, and a device's person with `nefia person "
-        "set`, or disable the device."
+    step = (
+        "give a machine a group with `nefia tunnel set`, and a device's person with `nefia person "
+        "set`, or disable the device"
     )
-    advice = "give each a group with nefia tunnel set or nefia person set, or disable it"
     scope = "cluster"
     impact = Impact.LIMITATION
     problem = "these devices have lost their group, and reach nothing: {}"
@@ -55,11 +54,10 @@ class GroupMissing(_DeviceList, tag="access_group_missing"):
 
     level = "fault"  # type: ignore[assignment]
     headline = "{service}: devices lack their person's group"
-    remedy = (
-        "Give each device's person a group with `nefia person set WHO --group NAME`. Staff also "
-        "get one at their next sign-in."
+    step = (
+        "give each device's person a group with `nefia person set WHO --group NAME`. Staff also "
+        "get one at their next sign-in"
     )
-    advice = "give each one's person a group with nefia person set"
     scope = "cluster"
     problem = "these devices get the default access, although their person should have a group: {}"
 
@@ -68,11 +66,7 @@ class GroupsWithoutRules(TunnelListWarning, tag="access_groups_without_rules"):
     """Some peers are in a group that no access rule mentions, perhaps because of a typo."""
 
     headline = "{service}: a group has no access rules, and reaches nothing"
-    remedy = (
-        "Compare the group's name with `nefia tunnel access show`. Correct the peers' group, or "
-        "add a rule for it."
-    )
-    advice = "see nefia tunnel access show, and correct the peers' group or add a rule for it"
+    step = "see `nefia tunnel access show`, and correct the peers' group or add a rule for it"
     scope = "cluster"
     similar: Public[tuple[str, ...]] = ()
     """The groups with rules whose names differ from one of these only in case."""
@@ -83,10 +77,14 @@ class GroupsWithoutRules(TunnelListWarning, tag="access_groups_without_rules"):
             return f"{said}; it differs from {', '.join(self.similar)} only in case"
         return said
 
-    def advised(self) -> str:
+    def chosen_step(self) -> str:
         if self.similar:
-            return f"if that is a typo, give its people and devices the group {self.similar[0]}"
-        return super().advised()
+            return "if that is a typo, give its people and devices the group {meant}"
+        return self.step
+
+    @property
+    def meant(self) -> str:
+        return self.similar[0]
 
 
 class NothingBehindGateway(StatusWarning, tag="access_nothing_behind_gateway"):
@@ -95,13 +93,9 @@ class NothingBehindGateway(StatusWarning, tag="access_nothing_behind_gateway"):
 
     headline = "{service}: no rule opens anything behind the gateway"
     says = "{service} is a gateway, but no access rule opens a network behind it"
-    advice = (
-        "open one with nefia tunnel access allow {group} NETWORK --service {service}. If the "
-        "devices need only each other, run nefia tunnel defaults --route '' --service {service}"
-    )
-    remedy = (
-        "Open each network with `nefia tunnel access allow GROUP NETWORK`. If the devices need "
-        "only each other, say so with `nefia tunnel defaults --route ''`."
+    step = (
+        "open one with `nefia tunnel access allow {group} NETWORK --service {service}`. If the "
+        "devices need only each other, run `nefia tunnel defaults --route '' --service {service}`"
     )
     scope = "cluster"
     impact = Impact.LIMITATION
@@ -113,16 +107,12 @@ class NothingBehindGateway(StatusWarning, tag="access_nothing_behind_gateway"):
 class AccessRulesOrphaned(StatusWarning, tag="access_rules_orphaned"):
     """A tunnel is unrestricted, and there are rules for one that may be its former name."""
 
-    remedy = (
-        "If you have renamed the tunnel, undo that or add the rules again. Once no tunnel needs "
-        "the old rules, delete them with `nefia tunnel access off --service NAME`."
+    step = (
+        "if you have renamed the tunnel, undo that or add the rules again. Once no tunnel needs "
+        "the old rules, delete them with `nefia tunnel access off --service {former}`"
     )
     scope = "cluster"
     says = "{service} has no access rules, while those of {former} apply to no tunnel"
-    advice = (
-        "if you have renamed it, undo that or add the rules again. Once no tunnel needs the old "
-        "rules, delete them with nefia tunnel access off --service {former}"
-    )
     service: Public[str]
     former: Public[str]
     """The tunnel that has the rules, but is not configured."""
@@ -133,17 +123,13 @@ class NamesDiffer(StatusWarning, tag="access_name_differs_in_dns"):
     an address that the server has left."""
 
     headline = "{service}: DNS and the access rules disagree on {name}"
-    remedy = (
-        "Give the name the server's addresses with `nefia tunnel access name NAME ADDRESS`. Then "
-        "run `nefia tunnel dns name NAME` without an address, so that DNS follows it."
+    step = (
+        "give the name the server's addresses with `nefia tunnel access name {name} ADDRESS`. Once "
+        "the rules have them, let DNS follow with `nefia tunnel dns name {name}`"
     )
     scope = "cluster"
     subject_fields = ("service", "name")
     says = "{service}: {dns_name} is {in_dns}, but in the access rules {name} is {in_rules}"
-    advice = (
-        "once the rules have the server's addresses, let DNS follow them with nefia tunnel dns "
-        "name {name}"
-    )
     service: Public[str]
     name: Public[str]
     """The name in the access rules."""
@@ -160,17 +146,13 @@ class PublishedNameUnanswered(StatusWarning, tag="access_published_name_unanswer
     cannot hold. A restore can cause that, if it adds another cluster's DNS to this one's rules."""
 
     headline = "{service}: {name} has no address"
-    remedy = (
-        "Give the name that it follows a server's addresses with `nefia tunnel access name`. If "
-        "nobody needs the name any more, delete it with `nefia tunnel dns unname`."
+    step = (
+        "give the name that it follows a server's addresses with `nefia tunnel access name`. If "
+        "nobody needs the name any more, run `nefia tunnel dns unname {name}`"
     )
     scope = "cluster"
     subject_fields = ("service", "name")
     says = "{service}: {name} has no address, since {why}"
-    advice = (
-        "correct that with nefia tunnel access name. If nobody needs the name any more, run nefia "
-        "tunnel dns unname {name}"
-    )
     service: Public[str]
     name: Public[str]
     """The full name in DNS."""

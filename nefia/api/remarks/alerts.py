@@ -9,9 +9,9 @@ class AlertChannelFails(StatusWarning, tag="alert_channel_fails"):
 
     says = "the alert channel {target} keeps failing: {what}"
     headline = "the alert channel {target} keeps failing"
-    remedy = (
-        "Run `nefia alerts test`. If the URL has changed, add the new one and remove the channel. "
-        "Waiting messages are sent as soon as the channel works."
+    step = (
+        "run `nefia alerts test`. If the URL has changed, add the new one and remove the channel. "
+        "Waiting messages are sent as soon as the channel works"
     )
     scope = "cluster"
     subject_fields = ("target",)
@@ -27,9 +27,9 @@ class AlertRefused(StatusWarning, tag="alert_refused"):
 
     says = "the alert channel {target} has not reached everybody: {what}"
     headline = "the alert channel {target} has not reached everybody"
-    remedy = (
-        "Repair the mailbox or chat, and run `nefia alerts test`. If it is gone for good, add the "
-        "URL without it, and remove the channel. `nefia cluster history` shows what was missed."
+    step = (
+        "repair the mailbox or chat, and run `nefia alerts test`. If it is gone for good, add the "
+        "URL without it, and remove the channel. `nefia cluster history` shows what was missed"
     )
     scope = "cluster"
     is_replicated = True
@@ -46,9 +46,9 @@ class AlertChannelsUnreadable(StatusWarning, tag="alert_channels_unreadable"):
 
     says = "the alert channels cannot be loaded: {what}"
     headline = "the alert channels cannot be loaded"
-    remedy = (
-        "Check the file's owner and mode. If the file is corrupt, run `nefia config push` on "
-        "another server to replace it."
+    step = (
+        "check the file's owner and mode. If the file is corrupt, run `nefia config push` on "
+        "another server to replace it"
     )
     file: Public[str]
     what: Public[str]

@@ -1,26 +1,26 @@
 """The leader's warnings about what its clients get no answer from."""
 
-from nefia.api.fields import Public
+from nefia.api.fields import HIDDEN, Public
 from nefia.api.remarks.dns import UpstreamsFail
 from nefia.api.remarks.remark import Impact, Notice, StatusWarning
 
-_NEXT_STEP = "nefia tunnel test shows the step that fails"
+
+def _with_cause(fact: str, why: str) -> str:
+    return f"{fact}; {why}" if why else fact
 
 
 class DevicesSilent(StatusWarning, tag="tunnel_devices_silent"):
     """The hub runs, but hears no device. The devices that were connected fell silent together,
-    which points to a fault between them and the hub."""
+    which points to a fault between them and the hub. The warning ends as soon as one device
+    connects."""
 
     scope = "cluster"
     impact = Impact.SUSPECTED_OUTAGE
     lasts_seconds = 0.0
     headline = "{service}: no device is heard any more"
-    remedy = (
-        "If it began with a move, run `nefia cluster transfer-leader` to move the hub away, and "
-        "check whether that node's switch port or hypervisor drops the virtual IP. Otherwise check "
-        "the internet connection, and whether the router still forwards the tunnel's port. The "
-        "devices may also just have been switched off together. The warning ends as soon as one "
-        "device connects."
+    step = (
+        "check the internet connection, whether the router still forwards the tunnel's port, and "
+        "the switch port of {leader}. The devices may also just have been switched off together"
     )
     service: Public[str]
     leader: Public[str]
@@ -41,10 +41,13 @@ class DevicesSilent(StatusWarning, tag="tunnel_devices_silent"):
             "any more"
         )
 
-    def advised(self) -> str:
+    def chosen_step(self) -> str:
         if self.after_move:
-            return "check whether that node's switch port or hypervisor drops the virtual IP"
-        return f"check the internet connection, the router and the switch port of {self.leader}"
+            return (
+                "check whether that node's switch port or hypervisor drops the virtual IP. "
+                "Meanwhile, `nefia cluster transfer-leader` moves the hub away"
+            )
+        return self.step
 
 
 class RemoteDevicesSilent(Notice, tag="tunnel_remote_devices_silent"):
@@ -53,10 +56,10 @@ class RemoteDevicesSilent(Notice, tag="tunnel_remote_devices_silent"):
     """
 
     headline = "{service}: {devices} devices outside the site have gone silent"
-    remedy = (
-        "Try to connect from outside, as with a phone on its mobile network. If that works, this "
+    step = (
+        "try to connect from outside, as with a phone on its mobile network. If that works, this "
         "notice ends. If not, check the internet connection, the public name, and whether the "
-        "router still forwards the tunnel's UDP port to the virtual IP."
+        "router still forwards the tunnel's UDP port to the virtual IP"
     )
     alerts = True
     scope = "cluster"
@@ -87,10 +90,7 @@ class NetworkSilent(StatusWarning, tag="tunnel_network_silent"):
     needs_traffic = True
     subject_fields = ("service", "target")
     headline = "{service}: its clients get no answer from {target}"
-    remedy = (
-        "Run `nefia tunnel test` with a host of that network, and check the step that fails. "
-        "`nefia why` may already name the cause."
-    )
+    step = "run `nefia tunnel test` with a host of that network, and check the step that fails"
     service: Public[str]
     target: Public[str]
     """The network. `0.0.0.0/0` and `::/0` stand for the addresses outside all other networks."""
@@ -101,10 +101,7 @@ class NetworkSilent(StatusWarning, tag="tunnel_network_silent"):
         where = self.target
         if where.endswith("/0"):
             where = f"the internet or other distant networks ({where})"
-        return f"{self.service}: its clients get no answer from {where}"
-
-    def advised(self) -> str:
-        return self.why or _NEXT_STEP
+        return _with_cause(f"{self.service}: its clients get no answer from {where}", self.why)
 
 
 class NameServerSilent(StatusWarning, tag="tunnel_name_server_silent"):
@@ -116,17 +113,17 @@ class NameServerSilent(StatusWarning, tag="tunnel_name_server_silent"):
     needs_traffic = True
     subject_fields = ("service", "address")
     follows_from = (NetworkSilent.code(), UpstreamsFail.code())
-    remedy = (
-        "Check that the name server runs, and that the leader reaches it. `nefia tunnel test` "
-        "shows the step that fails."
+    step = (
+        "check that the name server runs, and that the leader reaches it. `nefia tunnel test` "
+        "shows the step that fails"
     )
     service: Public[str]
     address: Public[str]
     why: Public[str]
     """The cause, or empty if none is known."""
 
-    def advised(self) -> str:
-        return self.why or f"it may be down or out of reach, and {_NEXT_STEP}"
+    def fact(self) -> str:
+        return _with_cause(super().fact(), self.why)
 
 
 class HandshakesUnanswered(StatusWarning, tag="tunnel_handshakes_fail"):
@@ -140,24 +137,27 @@ class HandshakesUnanswered(StatusWarning, tag="tunnel_handshakes_fail"):
     says = (
         "{service}: its clients send packets to UDP port {port}, but those or the replies are lost"
     )
-    remedy = (
-        "Open the tunnel's UDP port in the leader's firewall. If it is open, check `rp_filter` and "
-        "the route back to the devices."
+    step = (
+        "open UDP port {port} in the leader's firewall. If it is open, check `rp_filter` and the "
+        "route back to the devices"
     )
     service: Public[str]
     port: int
     why: str
     """The cause, or empty if none is known."""
 
-    def advised(self) -> str:
-        return self.why or "check whether a firewall, rp_filter or a wrong route drops them"
+    def fact(self) -> str:
+        return _with_cause(super().fact(), self.why)
+
+    def chosen_step(self) -> str:
+        return self.step if self.why in ("", HIDDEN) else "repair that cause on the leader"
 
 
 class HostsSilent(Notice, tag="tunnel_hosts_silent"):
     """A network answers nobody, but too few devices have tried too seldom to tell an outage."""
 
     headline = "{service}: a client gets no answer from some hosts"
-    remedy = "Unless those hosts are switched off, run `nefia tunnel test`."
+    step = "unless those hosts are switched off, run `nefia tunnel test`"
     impact = Impact.LIMITATION
     says = (
         "{service}: at least one client gets no answer from {hosts}; it is not yet clear whether "
@@ -172,11 +172,10 @@ class NotWatched(Notice, tag="tunnel_answers_not_watched"):
     """The kernel refuses the table that counts the clients' questions and answers."""
 
     headline = "{service}: nefia cannot tell whether its clients get answers"
-    remedy = "Run `modprobe -a nf_tables nft_limit` on the leader."
+    step = "run `modprobe -a nf_tables nft_limit` on the leader"
     says = (
         "{service}: nefia cannot tell whether its clients get answers, since nftables refuses: "
         "{error}"
     )
-    advice = "run modprobe -a nf_tables nft_limit"
     service: Public[str]
     error: str

@@ -11,9 +11,9 @@ class BackupOverdue(Notice, tag="backup_overdue"):
     """No complete backup has been recorded within the time of `nefia cluster backups --max-age`."""
 
     headline = "a backup is overdue"
-    remedy = (
-        "See `nefia cluster backups`, and the log of the backup's job on the member with the CA "
-        "key. Repair the cause, and run the job once."
+    step = (
+        "see `nefia cluster backups`, and the log of the backup's job on the member with the CA "
+        "key. Repair the cause, and run the job once"
     )
     alerts = True
     scope = "cluster"

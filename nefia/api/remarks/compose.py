@@ -8,7 +8,7 @@ class StrayContainerRuns(StatusWarning, tag="stray_container_runs"):
     """A container of a Compose project runs outside nefia's fence, and has not stopped yet."""
 
     headline = "a container of {service} may run on two nodes"
-    remedy = "If the container still runs on that node, end it now with `docker kill NAME`."
+    step = "if it still runs on that node, end it now with `docker kill {container}`"
     subject_fields = ("service", "container")
     service: Public[str]
     """The service's name."""
@@ -21,14 +21,13 @@ class StrayContainerRuns(StatusWarning, tag="stray_container_runs"):
         "{container} of {service} runs on this node although nefia has not started it, so it may "
         "run on two nodes: {error}"
     )
-    advice = "if it still runs, end it now with docker kill {container}"
 
 
 class OneOffContainerRuns(Notice, tag="one_off_container_runs"):
     """A container from `docker compose run` runs. nefia neither stops nor fences it."""
 
     headline = "a container of {service} that was started by hand is not fenced"
-    remedy = "Let it finish, if it may run beside the leader's containers."
+    step = "let it finish, if it may run beside the leader's containers"
     subject_fields = ("service", "container")
     service: Public[str]
     """The service's name."""
@@ -36,4 +35,3 @@ class OneOffContainerRuns(Notice, tag="one_off_container_runs"):
     """The container's name."""
 
     says = "{container} was started in the project of {service} by hand, and is not fenced"
-    advice = "let it finish, if it may run beside the leader's containers"

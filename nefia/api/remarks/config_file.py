@@ -11,9 +11,9 @@ class ConfigNotPrivate(StatusWarning, tag="config_not_private"):
         "every user can read the services' settings in {file}, and nefia cannot close it: {error}"
     )
     headline = "every user can read nefia.yaml"
-    remedy = (
-        "Run `chmod 600` on the file, and reload the daemon. A service with a `user` that names "
-        "the file, or needs its `state_dir`, then needs `NEFIA_SOCKET` in its `env`."
+    step = (
+        "run `chmod 600 {file:sh}`, and reload the daemon. A service with a `user` that names the "
+        "file, or needs its `state_dir`, then needs `NEFIA_SOCKET` in its `env`"
     )
     file: Public[str]
     error: str

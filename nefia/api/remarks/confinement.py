@@ -8,17 +8,13 @@ class CannotConfine(MachineFault, tag="cannot_confine"):
     """This machine has no Landlock, so a command can write data that it has not declared."""
 
     headline = "{service} cannot be confined"
-    remedy = (
-        "Enable Landlock (docs/guides/services.md#where-a-command-can-write). To do without, make "
-        "sure that each command declares all its data, and add this code to `ignore_warnings`."
+    step = (
+        "enable Landlock (docs/guides/services.md#where-a-command-can-write). To do without, make "
+        "sure that each command declares all its data, and add this code to `ignore_warnings`"
     )
     says = (
         "this machine cannot keep {service} from writing data that a failover would leave behind, "
         "since {reason}"
-    )
-    advice = (
-        "enable Landlock (docs/guides/services.md#where-a-command-can-write). To do without, make "
-        "sure that each command declares all its data, and add this code to ignore_warnings"
     )
     service: Public[str]
     reason: Public[str]
@@ -30,17 +26,14 @@ class HomeNotDeclared(MachineFault, tag="home_not_declared"):
     `/var/cache`, and in none of the command's keys for data."""
 
     headline = "{service} can store data in a home that a failover leaves behind"
-    remedy = (
-        "Name the home in the service's `data`, `shared_data` or `accept_local_data`, and push "
-        "(docs/guides/data.md). Or give the user a home below `/var/lib`, which is not writable."
+    step = (
+        "name {home} in the service's `data` or `shared_data` (docs/guides/data.md), or in "
+        "`accept_local_data` if all that is stored there may be lost. Or give the user a home "
+        "below `/var/lib`, which is not writable"
     )
     says = (
         "{service} can write to {home}, the home of {user}, and a failover would leave a key or a "
         "database there behind"
-    )
-    advice = (
-        "name {home} in the service's data or shared_data (docs/guides/data.md), or in "
-        "accept_local_data if all that is stored there may be lost"
     )
     service: Public[str]
     user: Public[str]
@@ -51,8 +44,7 @@ class DataIsNoDirectory(MachineFault, tag="data_is_no_directory"):
     """A command's `accept_local_data` names a file, so the command could not start."""
 
     headline = "accept_local_data of {service} names a file"
-    remedy = "Name the directory that has the file, and push."
+    step = "name the directory that has the file"
     says = "{path} in accept_local_data of {service} is a file, and not a directory"
-    advice = "name the directory that has the file"
     service: Public[str]
     path: str

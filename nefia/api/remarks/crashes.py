@@ -10,10 +10,9 @@ class ServiceKeepsFailing(Notice, tag="service_keeps_failing"):
     there has been no failure for as long as those three took, and for at least ten minutes."""
 
     headline = "service {service} keeps failing"
-    remedy = (
-        "Read the service's output with `nefia service logs NAME`, and repair the cause. "
-        "`nefia cluster history` shows the first errors. The notice ends by itself once the "
-        "service has run without a failure for ten minutes, or longer after a slow loop."
+    step = (
+        "read its output with `nefia service logs {service}`, and repair the cause. `nefia cluster "
+        "history` shows the first errors"
     )
     alerts = True
     scope = "cluster"
@@ -43,8 +42,7 @@ class ServiceKeepsFailing(Notice, tag="service_keeps_failing"):
             return super().title()
         return f"service {self.service} has kept failing, and runs again"
 
-    def first_step(self) -> str:
-        logs = f"nefia service logs {self.service}"
+    def chosen_step(self) -> str:
         if self.must_run_ms is None:
-            return f"Read its output with {logs}, and repair the cause."
-        return f"Unless the cause is repaired, read its output with {logs}."
+            return self.step
+        return "unless the cause is repaired, read its output with `nefia service logs {service}`"

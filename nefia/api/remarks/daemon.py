@@ -14,9 +14,9 @@ class CertificateNotYetValid(StatusWarning, tag="certificate_not_yet_valid"):
 
     headline = "the certificate is not valid yet"
     says = "the certificate {subject} is not valid yet"
-    advice = "check this machine's clock"
-    remedy = "Synchronize the clocks of that machine and of the issuer with NTP."
+    step = "check this machine's clock, and that of the issuer. Synchronize both with NTP"
     explains = ("no_leader", "member_unreachable")
+    event = "certificate_expiring"
     lasts_seconds = 0.0
     subject: Public[str]
 
@@ -26,14 +26,11 @@ class CertificateExpiring(StatusWarning, tag="certificate_expiring"):
 
     headline = "the certificate expires soon"
     says = "the certificate {subject} expires soon ({expires_at:%Y-%m-%d %H:%M} UTC)"
-    advice = (
+    step = (
         "check that the member with the CA key runs, which renews it. If your own CA has issued "
         "the certificate, replace it"
     )
-    remedy = (
-        "Check that the member with the CA key runs, since it renews nefia's own certificates. If "
-        "your own CA has issued the certificate, replace it yourself."
-    )
+    event = "certificate_expiring"
     lasts_seconds = 0.0
     subject: Public[str]
     expires_at: datetime
@@ -43,12 +40,12 @@ class CertificateExpired(StatusWarning, tag="certificate_expired"):
     """This node's certificate has expired."""
 
     headline = "the certificate has expired"
-    remedy = (
-        "Check that machine's clock, and start all daemons, so that the member with the CA key "
-        "renews the certificate. If nefia cannot renew it, `nefia why` on that node says "
-        "why."
+    step = (
+        "check that machine's clock, and start all daemons, so that the member with the CA key "
+        "renews the certificate. If nefia cannot renew it, `nefia why` on that node says why"
     )
     explains = ("no_leader", "member_unreachable")
+    event = "certificate_expiring"
     lasts_seconds = 0.0
     subject: Public[str]
     expires_at: datetime
@@ -62,41 +59,34 @@ class CertificateProvisional(StatusWarning, tag="certificate_provisional"):
     """This node's certificate was renewed without a leader, and lasts an hour."""
 
     headline = "the certificate is only provisional"
-    remedy = (
-        "Start all members, above all the one with the CA key. The certificate is then replaced by "
-        "itself."
-    )
-    lasts_seconds = 0.0
-    expires_at: datetime
-    says = "this node has a provisional certificate, with which it gets no pushed files"
-    advice = (
+    step = (
         "start all members: it is replaced once a leader and the member with the CA key are "
         "reachable"
     )
+    event = "certificate_expiring"
+    lasts_seconds = 0.0
+    expires_at: datetime
+    says = "this node has a provisional certificate, with which it gets no pushed files"
 
 
 class MembersExpired(StatusWarning, tag="members_expired"):
     """Members are running, but cannot connect because their certificates have expired."""
 
-    remedy = (
-        "Check that the member with the CA key runs. If the certificates are not renewed within a "
-        "minute, run `nefia why` on those members."
+    step = (
+        "check that the member with the CA key runs. If the certificates are not renewed within a "
+        "minute, run `nefia why` on {members}"
     )
     scope = "cluster"
     explains = ("no_leader", "member_unreachable")
     members: Public[tuple[str, ...]]
     says = "the certificate has expired on {members}"
-    advice = "unless it is renewed within a minute, run nefia why there"
 
 
 class RenewByHand(StatusWarning, tag="certificate_needs_operator", kw_only=True):
     """This node's certificate has expired, and nefia cannot renew it. `why` prints the commands."""
 
     headline = "the certificate must be renewed by hand"
-    remedy = (
-        "Issue a new certificate by hand, and copy it to that node. `nefia why` there "
-        "prints the commands, with that node's name and paths."
-    )
+    step = "issue a new certificate by hand, with the commands that `nefia why` prints on {node}"
     explains = ("certificate_expired", "ca_expired")
     reason: str
     node: Public[str]
@@ -110,7 +100,6 @@ class RenewByHand(StatusWarning, tag="certificate_needs_operator", kw_only=True)
     """False if nefia has not issued the certificate."""
     needs_new_ca: bool
     says = "this node's certificate has expired, and cannot be renewed automatically: {reason}"
-    advice = "nefia why prints the commands"
 
     def steps(self) -> list[str]:
         """Return sentences, each followed by its commands, which are indented."""
@@ -151,15 +140,6 @@ class RenewByHand(StatusWarning, tag="certificate_needs_operator", kw_only=True)
         host = f"[{self.host}]" if ":" in self.host else self.host
         return f"  scp {source} {shlex.quote(f'{host}:{target}')}"
 
-    def first_step(self) -> str:
-        return f"Run nefia why on {self.node}, which prints the commands."
-
-
-_REPLACE_CA = (
-    "when all members run, replace the CA with nefia cert rotate-ca, or by hand if it is not "
-    "nefia's own. A member that is down then would be locked out"
-)
-
 
 class CaEndsWithinYear(Notice, tag="ca_expires_within_year"):
     """The CA of this node's certificate has less than a year left."""
@@ -168,10 +148,9 @@ class CaEndsWithinYear(Notice, tag="ca_expires_within_year"):
     subject: Public[str]
     expires_at: datetime
     says = "the CA {subject} expires on {expires_at:%Y-%m-%d}"
-    advice = _REPLACE_CA
-    remedy = (
-        "When all members run, replace the CA with `nefia cert rotate-ca`, or by hand if it is not "
-        "nefia's own. A member that is down then would be locked out."
+    step = (
+        "when all members run, replace the CA with `nefia cert rotate-ca`, or by hand if it is not "
+        "nefia's own. A member that is down then would be locked out"
     )
 
 
@@ -179,7 +158,8 @@ class CaExpiring(StatusWarning, tag="ca_expiring"):
     """The CA of this node's certificate has under 30 days and a third of its life left."""
 
     headline = "the CA expires soon"
-    remedy = CaEndsWithinYear.remedy
+    step = CaEndsWithinYear.step
+    event = "certificate_expiring"
     lasts_seconds = 0.0
     subject: Public[str]
     expires_at: datetime
@@ -187,18 +167,18 @@ class CaExpiring(StatusWarning, tag="ca_expiring"):
         "the CA {subject} expires soon ({expires_at:%Y-%m-%d %H:%M} UTC), and all its certificates "
         "with it"
     )
-    advice = _REPLACE_CA
 
 
 class CaExpired(StatusWarning, tag="ca_expired"):
     """The CA of this node's certificate has expired."""
 
     headline = "the CA has expired"
-    remedy = (
-        "Check the clocks. If they are right, make a new CA, and issue a new certificate for each "
-        "node. `nefia why` on each node prints that node's commands."
+    step = (
+        "check the clocks. If they are right, make a new CA, and issue a new certificate for each "
+        "node. `nefia why` on each node prints that node's commands"
     )
     explains = ("no_leader", "member_unreachable", "certificate_expired", "members_expired")
+    event = "certificate_expiring"
     lasts_seconds = 0.0
     subject: Public[str]
     expires_at: datetime
@@ -212,8 +192,7 @@ class ClockOverruled(StatusWarning, tag="clock_overruled"):
     """A majority of the voters agree on a time that is over an hour from this machine's."""
 
     headline = "the clock is wrong"
-    remedy = "Synchronize all clocks with NTP."
-    advice = "synchronize all clocks with NTP"
+    step = "synchronize all clocks with NTP"
     ahead_hours: int
     """It is negative if this machine's clock is behind."""
 
@@ -231,7 +210,7 @@ class CertificatesRefused(StatusWarning, tag="certificates_refused"):
     """The mTLS files have changed and are invalid."""
 
     says = "the new certificates are refused: {reason}; the previous certificates are still in use"
-    remedy = "Run `nefia config check` on that node, and correct the files before its next restart."
+    step = "run `nefia config check` on that node, and correct the files before its next restart"
     reason: str
 
 
@@ -239,19 +218,16 @@ class RenewalFailed(StatusWarning, tag="certificate_renewal_failed"):
     """The last attempt to renew this node's certificate has failed. It is repeated."""
 
     says = "the renewal of this node's certificate has failed: {reason}"
-    remedy = (
-        "Check that the member with the CA key runs. `nefia why` on that node has the "
-        "reason. The renewal is repeated by itself."
-    )
+    step = "check that the member with the CA key runs. The renewal is repeated by itself"
     reason: str
 
 
 class RenewalRefused(StatusWarning, tag="certificate_renewal_refused"):
     """This node's certificate is not valid now, and a member knows it as removed or revoked."""
 
-    remedy = (
-        "Start all members, since one may not know yet that the node was added. If that node was "
-        "removed, stop its daemon or invite it again."
+    step = (
+        "start all members, since one may not know yet that the node was added. If that node was "
+        "removed, stop its daemon or invite it again"
     )
     explains = ("no_leader", "member_unreachable", "certificate_expired")
     reason: str
@@ -266,14 +242,10 @@ class CaKeyMissing(StatusWarning, tag="ca_key_missing"):
         "no reachable member has the CA key, so no certificate is renewed and no node can be "
         "invited"
     )
-    advice = (
-        "start the member that has the key. Only if that machine or its key is lost for good, put "
-        "{file} from a backup on another member, or run nefia cert rotate-ca"
-    )
-    remedy = (
-        "Start the member that has the CA key. Only if that machine or its key is lost for good, "
-        "put the key from a backup on another member, or run `nefia cert rotate-ca`, which locks "
-        "out every member that is down."
+    step = (
+        "start the member that has the CA key. Only if that machine or its key is lost for good, "
+        "put {file} from a backup on another member, or run `nefia cert rotate-ca`, which locks "
+        "out every member that is down"
     )
     scope = "cluster"
     follows_from = ("member_unreachable",)
@@ -290,9 +262,7 @@ class RotationFailed(StatusWarning, tag="ca_rotation_failed"):
     """This node's step of a CA rotation has failed. It is repeated."""
 
     says = "the CA rotation has failed: {reason}"
-    remedy = (
-        "Repair the cause on that node. `nefia why` there names it. The step is repeated by itself."
-    )
+    step = "repair the cause on that node. The step is repeated by itself"
     reason: str
 
 
@@ -300,9 +270,9 @@ class RotationInProgress(StatusWarning, tag="ca_rotation_in_progress"):
     """This node has steps of a CA rotation left, and waits for nobody."""
 
     says = "the CA rotation is in progress, so the old CA is still trusted"
-    remedy = (
-        "Keep all members running. If the warning stays for more than some minutes, run `nefia "
-        "cluster status` on each."
+    step = (
+        "keep all members running. If the warning stays for more than some minutes, run `nefia "
+        "cluster status` on each"
     )
     scope = "cluster"
     lasts_seconds = 600.0  # A rotation that works needs no attention.
@@ -312,11 +282,10 @@ class RotationWaits(StatusWarning, tag="ca_rotation_waits"):
     """This node's next step of a CA rotation waits for other members."""
 
     headline = "the CA rotation waits for {members}"
-    remedy = (
-        "Start each of those members. If one is gone for good, remove it with `nefia cluster "
-        "remove-peer`."
+    step = (
+        "start each such member. If one is gone for good, remove it with `nefia cluster "
+        "remove-peer`"
     )
-    advice = "start each such member. If one is gone for good, remove it"
     scope = "cluster"
     lasts_seconds = 600.0
     members: Public[list[str]]
@@ -337,11 +306,7 @@ class RotationUnconfirmed(StatusWarning, tag="ca_rotation_unconfirmed"):
 
     headline = "{members} may not have finished the CA rotation"
     says = "the CA rotation is finished here, but {members} may not have finished it"
-    advice = "start each such member. If one is gone for good, remove it"
-    remedy = (
-        "Start each of those members. If one is gone for good, remove it with `nefia cluster "
-        "remove-peer`."
-    )
+    step = RotationWaits.step
     scope = "cluster"
     members: Public[list[str]]
 
@@ -350,14 +315,10 @@ class RotationLeftOut(StatusWarning, tag="ca_rotation_left_out"):
     """Members cannot connect, because a CA rotation has not certified them."""
 
     says = "the CA was replaced without {members}"
-    advice = (
-        "check that all other members run. Once they do, remove each such member, and invite it "
-        "again"
-    )
-    remedy = (
-        "Check that the other members run, since they must be a majority. Once they do, remove "
+    step = (
+        "check that the other members run, since they must be a majority. Once they do, remove "
         "each member that was left out with `nefia cluster remove-peer`, and invite it again with "
-        "`nefia cluster invite`."
+        "`nefia cluster invite`"
     )
     scope = "cluster"
     explains = ("member_unreachable",)
@@ -367,9 +328,8 @@ class RotationLeftOut(StatusWarning, tag="ca_rotation_left_out"):
 class WorkerSocketFailed(StatusWarning, tag="worker_socket_failed"):
     """This node could not open the workers' socket. It tries again at each reload."""
 
-    remedy = "Create that directory or correct its permissions, and reload nefia on that node."
+    step = "create that directory or correct its permissions, and reload nefia on that node"
     says = "workers cannot connect in {directory}: {error}"
-    advice = "fix that, and reload nefia"
     directory: Public[str]
     error: str
 
@@ -377,9 +337,9 @@ class WorkerSocketFailed(StatusWarning, tag="worker_socket_failed"):
 class StatementRefused(StatusWarning, tag="statement_refused"):
     """This node cannot verify or record the cluster's push (`config`) or CA rotation (`ca`)."""
 
-    remedy = (
-        "Repair the cause on that node. `nefia why` there names it. If it pins another "
-        "operator key than the others, correct that with `nefia cert operator-key`."
+    step = (
+        "repair the cause on that node. If it pins another operator key than the others, correct "
+        "that with `nefia cert operator-key`"
     )
     subject_fields = ("kind",)
     kind: Public[str]
@@ -393,9 +353,9 @@ class PushNotInstalled(StatusWarning, tag="push_not_installed"):
     """This node has failed to install the pushed configuration. It tries again."""
 
     headline = "the pushed configuration is not installed"
-    remedy = (
-        "Repair the cause on that node, or push a corrected configuration. `nefia why` "
-        "there names the cause. The node tries again by itself."
+    step = (
+        "repair the cause on that node, or push a corrected configuration. The node tries again by "
+        "itself"
     )
     follows_from = ("node_unfit",)
     explains = ("node_unfit",)
@@ -414,11 +374,10 @@ class ReloadFailed(StatusWarning, tag="reload_failed"):
     """nefia.yaml was invalid at the last reload."""
 
     headline = "nefia.yaml is invalid, so the last reload changed nothing"
-    remedy = (
-        "Run `nefia config check` on that node, correct nefia.yaml, and reload again. Until then, "
-        "do not restart the daemon: it would not start."
+    step = (
+        "run `nefia config check` on that node, correct nefia.yaml, and reload again. Until then, "
+        "do not restart the daemon: it would not start"
     )
-    advice = "run nefia config check, fix the file, and reload again"
     errors: list[str]
     """One sentence for each mistake."""
 
@@ -432,7 +391,7 @@ class ReloadNeedsRestart(StatusWarning, tag="reload_needs_restart"):
     """The services in nefia.yaml do not suit the timeouts that are in force."""
 
     headline = "the last reload needs a restart of the daemon"
-    remedy = "Restart the daemons one by one, or undo the change in nefia.yaml."
+    step = "restart the daemons one by one, or undo the change in nefia.yaml"
     reason: Public[str]
 
     def fact(self) -> str:
@@ -443,9 +402,9 @@ class RestartNeeded(StatusWarning, tag="restart_needed"):
     """Keys of nefia.yaml have changed that a reload does not apply."""
 
     headline = "a changed setting needs a restart of the daemon"
-    remedy = (
-        "Restart the daemon on that node, or undo the change in nefia.yaml. Restart one node at a "
-        "time."
+    step = (
+        "restart the daemon on that node, or undo the change in nefia.yaml. Restart one node at a "
+        "time"
     )
     lasts_seconds = 300.0  # An operator is probably about to restart it.
     keys: Public[list[str]]
@@ -462,7 +421,6 @@ class NameLookupFails(Notice, tag="name_lookup_fails"):
 
     headline = "the host name {host} is no longer resolved"
     says = "{reason}"
-    advice = "check this node's name servers and /etc/hosts"
-    remedy = "Check that node's name servers and /etc/hosts."
+    step = "check this node's name servers and /etc/hosts"
     host: Public[str]
     reason: str

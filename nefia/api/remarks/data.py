@@ -1,10 +1,7 @@
 """Why a service with `data` or `shared_data` waits, and where it is pinned."""
 
-import shlex
-
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import Fault, Impact, Notice
-from nefia.base.text import listed
 
 AFTER_RECOVERY = (
     "A service with data or shared_data waits until you run this on the server that has its newest "
@@ -25,11 +22,10 @@ class DataElsewhere(DataFault, tag="data_elsewhere"):
     """A service's `data` is on a node that does not lead. The other services run."""
 
     says = "service {service} waits for {holder}, which has its data"
-    advice = "bring {holder} back, or resume it if it is drained; if it is up, see nefia why"
-    remedy = (
-        "Bring that node back or repair it, and the services return to it. Only if its data is "
-        "lost for good, restore your backup of the data on another server, and run `nefia data "
-        "accept --accept-loss` there."
+    step = (
+        "bring {holder} back, or resume it if it is drained; if it is up, see `nefia why` there. "
+        "Only if its data is lost for good, restore your backup of the data on another server, and "
+        "run `nefia data accept --accept-loss` there"
     )
     holder: Public[str]
 
@@ -38,10 +34,7 @@ class DataNotAccepted(DataFault, tag="data_not_accepted"):
     """The cluster does not know which directory has a service's data."""
 
     headline = "service {service} waits for nefia data accept"
-    remedy = (
-        "Run `nefia data accept` on the server that has the newest data. If the cluster was "
-        "recovered or restored, add `--accept-loss`."
-    )
+    step = "run `nefia data accept` on the server that has the newest data"
     path: str
     is_after_recovery: Public[bool] = False
     """The cluster was recovered or restored, and may have forgotten that the data has moved."""
@@ -50,13 +43,13 @@ class DataNotAccepted(DataFault, tag="data_not_accepted"):
         since = " since the cluster was recovered or restored" if self.is_after_recovery else ""
         return f"service {self.service} waits, since {self.path} has not been accepted{since}"
 
-    def advised(self) -> str:
+    def chosen_step(self) -> str:
         if self.is_after_recovery:
             return (
-                "find the server with the newest data. Once you know it, run nefia data accept "
-                "--accept-loss there"
+                "find the server with the newest data. Once you know it, run `nefia data accept "
+                "--accept-loss` there"
             )
-        return "run nefia data accept on the server that has the newest data"
+        return self.step
 
 
 class DataMissing(DataFault, tag="data_missing"):
@@ -66,9 +59,9 @@ class DataMissing(DataFault, tag="data_missing"):
     """
 
     headline = "service {service} does not find its data on {node}"
-    remedy = (
-        "Mount the disk or the share. Only if the data is lost for good, restore your backup of "
-        "it, and run `nefia data accept --accept-loss DIRECTORY`."
+    step = (
+        "mount its disk or share. Only if the data is lost for good, restore your backup of it, go "
+        "to {node} and run `nefia data accept --accept-loss {path:sh}`"
     )
     node: Public[str]
     path: str
@@ -87,23 +80,18 @@ class DataMissing(DataFault, tag="data_missing"):
             "since it lacks the token of nefia data accept"
         )
 
-    def advised(self) -> str:
-        if self.error:
-            return ""
-        accept = f"nefia data accept --accept-loss {shlex.quote(self.path)}"
-        return (
-            f"mount its disk or share. Only if the data is lost for good, go to {self.node} and "
-            f"run {accept}"
-        )
+    def chosen_step(self) -> str:
+        return "repair or mount its disk or share on {node}" if self.error else self.step
 
 
 class DataLeft(DataFault, tag="data_left"):
     """A service no longer declares a directory that it has written to, so it does not start."""
 
     headline = "service {service} would start without its data"
-    remedy = (
-        "Declare that directory again. To move the data, stop the service, copy it, and run `nefia "
-        "data accept` with the new nefia.yaml. To give the data up, add `--accept-loss`."
+    step = (
+        "declare that directory as before. Or stop the service, copy the data to its new place, "
+        "and run `nefia data accept` with the new nefia.yaml; `--accept-loss` gives the data up "
+        "instead"
     )
     path: str
     former: Public[str]
@@ -115,13 +103,6 @@ class DataLeft(DataFault, tag="data_left"):
         return (
             f"{self.service} may be {self.former} under another name, and would start without its "
             f"data in {self.path}"
-        )
-
-    def advised(self) -> str:
-        return (
-            "declare that directory as before. Or stop the service, copy the data to its new "
-            "place, and run nefia data accept with the new nefia.yaml; --accept-loss gives the "
-            "data up instead"
         )
 
 
@@ -136,9 +117,10 @@ class DataUndeclared(Fault, tag="data_undeclared"):
         "{service} does not declare {directories}, where it writes {file}, so another node would "
         "start it without those files"
     )
-    remedy = (
-        "Declare the directory in the service's `data`, or in `accept_local_data` if its files may "
-        "be lost. If they belong on a share, the program's own configuration has to name that."
+    step = (
+        "add that to the service's `data:` on the server that has it, and run `nefia data accept` "
+        "and `nefia config push` there. If those files may be lost, add their directory to "
+        "`accept_local_data` instead"
     )
     scope = "cluster"
     service: Public[str]
@@ -148,18 +130,15 @@ class DataUndeclared(Fault, tag="data_undeclared"):
     shares: tuple[str, ...]
     """The service's `shared_data`."""
 
-    def advised(self) -> str:
-        otherwise = "If those files may be lost, add their directory to accept_local_data instead"
-        if self.shares:
-            return (
-                f"name {listed(self.shares)} in the program's own configuration, list that file "
-                "in files:, and push. First stop the program and copy its data to the share, since "
-                "a copy there is out of date. An earlier leader may have further data in that "
-                f"directory (docs/guides/data.md). {otherwise}"
-            )
+    def chosen_step(self) -> str:
+        if not self.shares:
+            return self.step
         return (
-            "add that to the service's data: on the server that has it, and run nefia data accept "
-            f"and nefia config push there. {otherwise}"
+            "name {shares} in the program's own configuration, list that file in `files:`, and "
+            "push. First stop the program and copy its data to the share, since a copy there is "
+            "out of date. An earlier leader may have further data in that directory "
+            "(docs/guides/data.md). If those files may be lost, add their directory to "
+            "`accept_local_data` instead"
         )
 
 
@@ -167,7 +146,7 @@ class DataPinned(Notice, tag="data_pinned"):
     """A service has `data`, so it is down whenever the node with that data is."""
 
     says = "service {service} has no standby, since its data is only on {holder}"
-    remedy = "For a failover, use a share, Litestream or Patroni, as docs/guides/data.md describes."
+    step = "for a failover, use a share, Litestream or Patroni, as docs/guides/data.md describes"
     scope = "cluster"
     is_replicated = True
     service: Public[str]

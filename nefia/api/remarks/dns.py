@@ -3,19 +3,13 @@
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import Impact, Notice, StatusWarning
 
-_REMEDY = (
-    "Check that the name server runs, that it accepts queries from each node's own address, and "
-    "that it reaches its own forwarders. `nefia tunnel dns on --upstream` sets other upstreams, "
-    "and needs no new files. With `--force`, it accepts one that has lost the internet on purpose."
-)
-
 
 class DnsCannotRun(StatusWarning, tag="tunnel_dns_cannot_run"):
     """This node could run the tunnel, but not its name server. So it has the lowest priority."""
 
     says = "{service}: this node cannot answer DNS, since {why}"
     headline = "{service}: this node cannot answer DNS"
-    remedy = "Install dnsmasq on that node, or keep the other program to its own addresses."
+    step = "install dnsmasq on that node, or keep the other program to its own addresses"
     service: Public[str]
     why: Public[str]
     """The cause, and its remedy."""
@@ -25,10 +19,10 @@ class DnsPortClosed(Notice, tag="tunnel_dns_port_closed"):
     """A standby's firewall drops queries from the tunnel, or any node's drops those over TCP."""
 
     says = "{service}: the firewall of {node} seems to drop the devices' DNS queries"
-    advice = "admit port 53 from {interface}, as docs/guides/dns.md shows"
-    remedy = (
-        "Add a rule such as `ufw allow in on wg0 to any port 53`. If a hook of the tunnel adds "
-        "the rule, put this code into `ignore_warnings`."
+    step = (
+        "admit port 53 from {interface}, as with `ufw allow in on {interface} to any port 53` "
+        "(docs/guides/dns.md). If a hook of the tunnel adds the rule, put this code into "
+        "`ignore_warnings`"
     )
     alerts = True
     service: Public[str]
@@ -44,9 +38,11 @@ class DnsDropped(StatusWarning, tag="tunnel_dns_dropped"):
         "{service}: its devices cannot resolve names, since the firewall of {node} drops their "
         "queries"
     )
-    advice = "admit port 53 from {interface}, as docs/guides/dns.md shows"
     headline = "{service}: its devices cannot resolve names"
-    remedy = "Add a rule such as `ufw allow in on wg0 to any port 53`, on every node."
+    step = (
+        "admit port 53 from {interface} on every node, as with `ufw allow in on {interface} to any "
+        "port 53` (docs/guides/dns.md)"
+    )
     impact = Impact.PARTIAL_OUTAGE
     service: Public[str]
     node: Public[str]
@@ -60,9 +56,9 @@ class DnsFirewallUnknown(Notice, tag="tunnel_dns_firewall_unknown"):
 
     headline = "{service}: nefia cannot tell whether {node} admits DNS"
     says = "{service}: nefia cannot tell whether the firewall of {node} admits DNS from {interface}"
-    remedy = (
-        "Run `nefia tunnel test DEVICE` while that node leads. To end this notice, put a rule for "
-        "port 53 from the tunnel before the others, or put this code into `ignore_warnings`."
+    step = (
+        "run `nefia tunnel test DEVICE` while that node leads. To end this notice, put a rule for "
+        "port 53 from the tunnel before the others, or put this code into `ignore_warnings`"
     )
     service: Public[str]
     node: Public[str]
@@ -74,7 +70,7 @@ class DnsHidesSubdomains(Notice, tag="tunnel_dns_hides_subdomains"):
     """dnsmasq 2.85 cannot answer for a name itself, and forward the names below it."""
 
     says = "{service}: the dnsmasq 2.85 of {node} also denies all names below {names}"
-    remedy = "If such names are in use, name them too, or install dnsmasq 2.86 or newer."
+    step = "if such names are in use, name them too, or install dnsmasq 2.86 or newer"
     service: Public[str]
     node: Public[str]
     names: Public[str]
@@ -90,19 +86,16 @@ def _denial(service: str, group: str, devices: int, address: str) -> str:
     )
 
 
-_ABOUT_GROUPS = (
-    "If the group is to use the hub's DNS, run `nefia tunnel dns on --allow GROUP`. Add the lines "
-    "that it prints to your file of rules. If the group is to do without, run "
-    "`nefia tunnel dns on --without GROUP`, and give its devices new files. Devices without a "
-    "group need one, or an access default that opens the port."
-)
-
-
 class DnsDenied(StatusWarning, tag="tunnel_dns_denied"):
     """The files of admitted devices name the hub as their name server, and the rules deny it."""
 
     headline = "{service}: the access rules keep devices from the hub's DNS"
-    remedy = _ABOUT_GROUPS
+    step = (
+        "if the group is to use the hub's DNS, run `nefia tunnel dns on --allow {group:sh}`. Add "
+        "the lines that it prints to your file of rules. If the group is to do without, run `nefia "
+        "tunnel dns on --without {group:sh}`, and give its devices new files. Devices without a "
+        "group need one, or an access default that opens the port"
+    )
     scope = "cluster"
     impact = Impact.PARTIAL_OUTAGE
     subject_fields = ("service", "group")
@@ -123,7 +116,7 @@ class GroupWithoutDns(Notice, tag="tunnel_dns_group_closed"):
     since before the upgrade to 0.8.0."""
 
     headline = "{service}: a group cannot use the hub's DNS"
-    remedy = _ABOUT_GROUPS
+    step = DnsDenied.step
     scope = "cluster"
     impact = Impact.LIMITATION
     subject_fields = ("service", "group")
@@ -144,7 +137,12 @@ class UpstreamsFail(StatusWarning, tag="tunnel_dns_fails"):
 
     says = "{service}: its devices cannot resolve {names}, since {why}"
     headline = "{service}: its devices cannot resolve {names}"
-    remedy = _REMEDY
+    step = (
+        "check that the name server runs, that it accepts queries from each node's own address, "
+        "and that it reaches its own forwarders. `nefia tunnel dns on --upstream` sets other "
+        "upstreams, and needs no new files. With `--force`, it accepts one that has lost the "
+        "internet on purpose"
+    )
     scope = "cluster"
     impact = Impact.PARTIAL_OUTAGE
     subject_fields = ("service", "names")
@@ -160,7 +158,7 @@ class UpstreamFails(StatusWarning, tag="tunnel_dns_upstream_fails"):
 
     headline = "{service}: the upstream name server {address} fails"
     says = "{service}: the upstream name server {address} {why}; another one still answers"
-    remedy = _REMEDY
+    step = UpstreamsFail.step
     scope = "cluster"
     subject_fields = ("service", "address")
     service: Public[str]
@@ -178,9 +176,9 @@ class UpstreamsDiffer(StatusWarning, tag="tunnel_dns_upstreams_differ"):
         "{address} resolves no names of the internet, and may be asked instead of {other}"
     )
     headline = "{service}: its devices may fail to resolve names"
-    remedy = (
-        "Let that name server reach its own forwarders. If it is meant to know only its own "
-        "domain, take it out of `--upstream`, and give it to `nefia tunnel dns on --upstream-for`."
+    step = (
+        "let that name server reach its own forwarders. If it is meant to know only its own "
+        "domain, take it out of `--upstream`, and give it to `nefia tunnel dns on --upstream-for`"
     )
     scope = "cluster"
     subject_fields = ("service", "address")
@@ -196,9 +194,9 @@ class UpstreamOffline(Notice, tag="tunnel_dns_upstream_offline"):
 
     headline = "{service}: {address} resolves no names of the internet"
     says = "{service}: the upstream name server {address} {why}, so it may know only its own names"
-    remedy = (
-        "Unless the office has no internet, check that the name server allows recursion for each "
-        "node's own address, and that it reaches its own forwarders."
+    step = (
+        "unless the office has no internet, check that the name server allows recursion for each "
+        "node's own address, and that it reaches its own forwarders"
     )
     scope = "cluster"
     subject_fields = ("service", "address")

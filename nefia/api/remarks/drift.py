@@ -3,7 +3,7 @@
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import StatusWarning
 from nefia.base.container import reload_command
-from nefia.base.text import listed
+from nefia.base.text import capitalized
 
 
 class ConfigDrift(StatusWarning, tag="config_drift"):
@@ -11,10 +11,7 @@ class ConfigDrift(StatusWarning, tag="config_drift"):
     `unpushed` are the files among them that no push copies."""
 
     headline = "the members' configurations differ"
-    remedy = (
-        "Run `nefia config push` on the node with the right configuration. `nefia why` "
-        "names what a push does not copy."
-    )
+    step = "run `nefia config push` on the node with the right configuration"
     scope = "cluster"
     lasts_seconds = 300.0  # An operator edits and reloads one node after the other.
     leader: Public[str]
@@ -33,44 +30,37 @@ class ConfigDrift(StatusWarning, tag="config_drift"):
             for node, keys in self.keys.items()
         )
 
-    def advised(self) -> str:
-        sentences = []
+    def chosen_step(self) -> str:
+        steps = []
         if self.push_helps:
-            sentences.append(
-                "Run nefia config push on the node with the right configuration, or make it equal "
-                f"on all nodes and run {reload_command()}"
-            )
+            steps.append(f"{self.step}, or make it equal on all nodes and run `{reload_command()}`")
         if self.unpushed:
-            sentences.append(
-                f"To make {listed(self.unpushed)} equal, copy from the node with the right "
-                "version, or add the path to the service's files: and push"
+            steps.append(
+                "to make {unpushed} equal, copy from the node with the right version, or add the "
+                "path to the service's `files:` and push"
             )
         if self.has_images:
-            sentences.append(
-                "To make an image equal, run docker pull for it on each server, or copy it with "
-                "docker save and docker load"
+            steps.append(
+                "to make an image equal, run `docker pull` for it on each server, or copy it with "
+                "`docker save` and `docker load`"
             )
         if self.needs_restart:
-            which = "the keys below cluster.raft" if sentences else "these keys"
-            sentences.append(
-                f"A push does not copy {which}: make them equal in each nefia.yaml, and restart "
+            which = "the keys below `cluster.raft`" if steps else "these keys"
+            steps.append(
+                f"a push does not copy {which}: make them equal in each nefia.yaml, and restart "
                 "the daemons one by one"
             )
-        said = ". ".join(sentences)
-        return said[:1].lower() + said[1:]
+        first, *more = steps or [self.step]
+        return ". ".join([first, *map(capitalized, more)])
 
 
 class OperatorKeysDiffer(StatusWarning, tag="operator_keys_differ"):
     """The members of each group pin one operator key, and those in `unpinned` none."""
 
     headline = "the members pin different operator keys"
-    remedy = (
-        "Run `nefia cert operator-key` on a node with the right key, and the line that it prints "
-        "on the others."
-    )
-    advice = (
-        "run nefia cert operator-key on a node with the right key, and the line that it prints on "
-        "the others"
+    step = (
+        "run `nefia cert operator-key` on a node with the right key, and the line that it prints "
+        "on the others"
     )
     scope = "cluster"
     groups: Public[tuple[tuple[str, ...], ...]]

@@ -3,7 +3,7 @@
 import math
 
 from nefia.api.fields import HIDDEN, Public
-from nefia.api.remarks.remark import Coded, Fault, Impact
+from nefia.api.remarks.remark import Coded, Impact, StatusFault
 from nefia.base.text import format_duration
 
 SLOW_START_SECONDS = 120.0
@@ -16,26 +16,26 @@ def rough_duration(ms: float) -> str:
     return format_duration(round(seconds) if seconds >= 10 else round(seconds, 2))
 
 
-class NoLeader(Fault, tag="no_leader"):
+class NoLeader(StatusFault, tag="no_leader"):
     """This node knows no leader. Unless it is cut off from a majority, no service runs."""
 
     says = "no leader is known"
-    remedy = (
-        "Start the machines that are down, or repair the network between them. "
-        "`nefia why` says what is missing for an election."
+    step = (
+        "start the machines that are down, or repair the network between them. `nefia why` says "
+        "what is missing for an election"
     )
     impact = Impact.OUTAGE
     lasts_seconds = math.inf  # Only a leader could record it.
 
 
-class NotAVoter(Fault, tag="not_a_voter"):
+class NotAVoter(StatusFault, tag="not_a_voter"):
     """This node has not joined a cluster, was removed, or is still catching up."""
 
     says = "{node} is not a voter: its state is {state}"
-    remedy = (
-        "Keep a learner running: it becomes a voter once it has caught up. If that takes long, "
+    step = (
+        "keep a learner running: it becomes a voter once it has caught up. If that takes long, "
         "check its link to the leader. Any other node must be added with `nefia cluster add-peer`; "
-        "`nefia why` on that node says what to do first."
+        "`nefia why` on that node says what to do first"
     )
     lasts_seconds = 600.0  # A new member first receives the whole state.
     node: Public[str]
@@ -43,13 +43,13 @@ class NotAVoter(Fault, tag="not_a_voter"):
     """`Uninitialized`, `Removed` or `Learner`."""
 
 
-class MemberUnreachable(Fault, tag="member_unreachable"):
+class MemberUnreachable(StatusFault, tag="member_unreachable"):
     """A member does not answer, so the cluster survives one failure less."""
 
-    remedy = (
-        "Check that machine's power and network. If it is up, run `nefia why` there, which looks "
-        "for a stopped or frozen daemon, a firewall, a changed address, a full disk or a lack of "
-        "CPU. If it is gone for good, replace it (docs/operate/members.md)."
+    step = (
+        "check that {node} has power and network, and run `nefia why` there. That looks for a "
+        "stopped or frozen daemon, a firewall, a changed address, a full disk or a lack of CPU. If "
+        "the machine is gone for good, replace it (docs/operate/members.md)"
     )
     scope = "cluster"
     explains = ("no_leader",)
@@ -77,12 +77,12 @@ class MemberUnreachable(Fault, tag="member_unreachable"):
         cause = "its daemon was stopped" if self.is_stopped else self.link_error
         return f"{who} has been unreachable{silence}" + (f": {cause}" if cause else "")
 
-    def first_step(self) -> str:
+    def chosen_step(self) -> str:
         if self.dials_in:
-            return f"Run nefia why on {self.node}, which looks for a firewall or a changed address."
+            return "run `nefia why` on {node}, which looks for a firewall or a changed address"
         if self.is_stopped:
-            return f"Unless {self.node} is just rebooting, switch it on or start nefia there."
-        return f"Check that {self.node} has power and network, and run nefia why there."
+            return "unless {node} is just rebooting, switch it on or start nefia there"
+        return self.step
 
     def title(self) -> str:
         if self.dials_in:
@@ -92,39 +92,39 @@ class MemberUnreachable(Fault, tag="member_unreachable"):
         return f"{self.node} is down, or cut off"
 
 
-class VotersSilent(Fault, tag="voters_silent"):
+class VotersSilent(StatusFault, tag="voters_silent"):
     """A voter does not count toward a majority, and this node cannot tell which."""
 
     says = "not all voters answer"
-    remedy = (
-        "Find the voter that lags or is unreachable in `nefia cluster members -o wide`. Check its "
-        "daemon, its log and its link to the leader."
+    step = (
+        "find the voter that lags or is unreachable in `nefia cluster members -o wide`. Check its "
+        "daemon, its log and its link to the leader"
     )
     scope = "cluster"
     follows_from = ("member_unreachable", "log_in_repair")
 
 
-class LogInRepair(Fault, tag="log_in_repair"):
+class LogInRepair(StatusFault, tag="log_in_repair"):
     """A member has found corruption in its log, and fetches the lost entries from the others."""
 
     says = "{node} is repairing its corrupt log"
-    remedy = (
-        "Delete nothing, and keep all members running: that node fetches the lost entries from "
-        "them by itself. Then check its disk. If you do not see what the repair waits for, run "
-        "`nefia why` there."
+    step = (
+        "delete nothing, and keep all members running: {node} fetches the lost entries from them "
+        "by itself. Then check its disk. If you do not see what the repair waits for, run `nefia "
+        "why` there"
     )
     scope = "cluster"
     explains = ("node_unfit",)
     node: Public[str]
 
 
-class DiskHangs(Fault, tag="disk_hangs"):
+class DiskHangs(StatusFault, tag="disk_hangs"):
     """A write to the data directory does not finish."""
 
     headline = "a write hangs on {node}"
-    remedy = (
-        "Look for failing storage, a running fsfreeze or backup, and a CPU limit on that machine. "
-        "On a virtual machine, `top` shows stolen time as `st`."
+    step = (
+        "look for failing storage, a running fsfreeze or backup, and a CPU limit on that machine. "
+        "On a virtual machine, `top` shows stolen time as `st`"
     )
     follows_from = ("disks_stalled",)
     explains = ("node_unfit",)
@@ -140,14 +140,14 @@ class DiskHangs(Fault, tag="disk_hangs"):
         )
 
 
-class NodeUnfit(Fault, tag="node_unfit"):
+class NodeUnfit(StatusFault, tag="node_unfit"):
     """A server could not run the services if it had to."""
 
     headline = "{node} is not eligible to lead"
-    remedy = (
-        "Repair the cause on that node, which then becomes eligible by itself. It may be a failing "
+    step = (
+        "repair the cause on {node}, which then becomes eligible by itself. It may be a failing "
         "check, or a service that its configuration lacks. If you do not see the cause, run `nefia "
-        "why` there."
+        "why` there"
     )
     scope = "cluster"
     node: Public[str]
@@ -157,14 +157,13 @@ class NodeUnfit(Fault, tag="node_unfit"):
         return f"{self.node} is not eligible to lead: {self.cause.message}"
 
 
-class ServiceDown(Fault, tag="service_down"):
+class ServiceDown(StatusFault, tag="service_down"):
     """A service that no operator has stopped does not run on the leader."""
 
     headline = "service {service} is down"
-    remedy = (
-        "Read the service's output with `nefia service logs NAME`, and repair the cause. `nefia "
-        "service list` shows the error. nefia keeps trying to start the service. Without an "
-        "error, it may only need more time to start."
+    step = (
+        "read its output with `nefia service logs {service}`, and repair the cause. `nefia service "
+        "list` shows the error. nefia keeps trying to start the service"
     )
     scope = "cluster"
     impact = Impact.OUTAGE
@@ -187,23 +186,22 @@ class ServiceDown(Fault, tag="service_down"):
     def has_lasted(self, seconds: float) -> bool:
         return seconds >= (self.lasts_seconds if self.error else SLOW_START_SECONDS)
 
-    def first_step(self) -> str:
-        logs = f"nefia service logs {self.service}"
+    def chosen_step(self) -> str:
         if self.error:
-            return f"Read its output with {logs}, and repair the cause."
-        return f"If it does not run soon, read its output with {logs}."
+            return self.step
+        return "if it does not run soon, read its output with `nefia service logs {service}`"
 
 
-class WorkerAwaitsJobs(Fault, tag="worker_awaits_jobs"):
+class WorkerAwaitsJobs(StatusFault, tag="worker_awaits_jobs"):
     """A switchover, `nefia service stop` or a changed configuration stops a worker, and its jobs
     may finish first."""
 
     headline = "service {service} waits for its running jobs"
     says = "service {service} takes no new tasks on {leader} until the running jobs have finished"
-    remedy = (
-        "Wait for the jobs, which takes the worker's `stop_timeout` at most. If a switchover is no "
+    step = (
+        "wait for the jobs, which takes the worker's `stop_timeout` at most. If a switchover is no "
         "longer wanted, run `nefia cluster transfer-leader --cancel`. If it cannot wait, end the "
-        "jobs; for nefia's queue, use `nefia queue list` and `nefia queue cancel`."
+        "jobs; for nefia's queue, use `nefia queue list` and `nefia queue cancel`"
     )
     scope = "cluster"
     lasts_seconds = 3600.0  # It is planned, and the clients are served meanwhile.
@@ -211,13 +209,13 @@ class WorkerAwaitsJobs(Fault, tag="worker_awaits_jobs"):
     leader: Public[str]
 
 
-class ServiceMissing(Fault, tag="service_missing"):
+class ServiceMissing(StatusFault, tag="service_missing"):
     """The cluster runs a service that the leader's nefia.yaml lacks."""
 
     says = "service {service} is down: leader {leader} does not have it"
-    remedy = (
-        "Add the service to that node's nefia.yaml and reload it, or move the leadership with "
-        "`nefia cluster transfer-leader`."
+    step = (
+        "add the service to the nefia.yaml of {leader} and reload it, or move the leadership with "
+        "`nefia cluster transfer-leader`"
     )
     scope = "cluster"
     impact = Impact.OUTAGE

@@ -9,11 +9,10 @@ class WeakFencing(MachineFault, tag="weak_fencing"):
     """Nothing would end the services of a kind in time if the guard froze."""
 
     headline = "a service of kind {kind} is only weakly fenced"
-    remedy = (
-        "Make one of the fencing mechanisms work, for example by running nefia with its shipped "
-        "systemd unit. `nefia why` on that node says why each is unavailable."
+    step = (
+        "make one of the fencing mechanisms work, as by running nefia with its shipped systemd "
+        "unit (docs/design/fencing.md)"
     )
-    advice = "make one of them work, as docs/design/fencing.md describes"
     subject_fields = ("kind",)
     kind: Public[str]
     """The kind of service."""
@@ -30,14 +29,11 @@ class FencingFailed(StatusWarning, tag="fencing_failed"):
 
     headline = "fencing has failed, so services may run twice"
     says = "fencing has failed, and {services} may still run on this node: {cause}"
-    advice = (
-        "if they still run, reboot this node now. Processes in state D point to a hung disk or "
-        "mount"
+    step = (
+        "if they still run, reboot that node now: they may run on two nodes. Processes in state D "
+        "point to a hung disk or mount"
     )
-    remedy = (
-        "If the services still run on that node, reboot it now: they may run on two nodes. "
-        "Processes in state D point to a hung disk or mount."
-    )
+    event = "fencing_failed"
     lasts_seconds = 3.0  # After a guard's death, the next has confirmed by then that all is gone.
     services: Public[list[str]]
     cause: str

@@ -1,6 +1,6 @@
 """The faults about a service's `files:`."""
 
-from nefia.api.fields import Public
+from nefia.api.fields import HIDDEN, Public
 from nefia.api.remarks.remark import Fault, MachineFault
 
 
@@ -9,10 +9,9 @@ class DataInFiles(MachineFault, tag="data_in_files"):
 
     headline = "the files: of {service} include data"
     says = "the files: of {service} include data, which a push would overwrite: {path} {why}"
-    advice = "{cure}"
-    remedy = (
-        "List only code and settings in `files:`, or move the data elsewhere on each server. Until "
-        "then, a push, a rollback and `nefia cluster invite` are refused."
+    step = (
+        "list only code and settings in `files:`, or move the data elsewhere on each server. Until "
+        "then, a push, a rollback and `nefia cluster invite` are refused"
     )
     subject_fields = ("service", "path")
     service: Public[str]
@@ -22,19 +21,19 @@ class DataInFiles(MachineFault, tag="data_in_files"):
     cure: str
     """How to separate it from the files."""
 
+    def chosen_step(self) -> str:
+        return self.step if self.cure == HIDDEN else "{cure}"
+
 
 class UnpushedFilesRun(Fault, tag="unpushed_files_run"):
     """A service has started again by itself, as after a crash, while its files were edited."""
 
     headline = "{service} runs files that were not pushed"
     says = "{service} has restarted with changes that no push or reload has applied: {paths}"
-    advice = (
-        "run nefia config push here. If they are not meant to run, undo them and run nefia service "
-        "restart {service:sh}"
-    )
-    remedy = (
-        "Run `nefia config push` on that node, or undo the changes and restart the service. "
-        "Deploy with `nefia config push --file`, which leaves the live files alone until then."
+    step = (
+        "run `nefia config push` on that node. If the changes are not meant to run, undo them and "
+        "run `nefia service restart {service:sh}`. To leave the live files alone until a push, "
+        "deploy with `nefia config push --file`"
     )
     service: Public[str]
     paths: str

@@ -3,7 +3,12 @@
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import Impact, Notice
 from nefia.api.remarks.tunnels import TunnelWarning
-from nefia.base.container import how_to_turn_on
+from nefia.base.container import how_to_turn_on, is_container
+
+_THEN_REBOOT = (
+    "When that machine can be spared, reboot it. If it routes nothing else, `iptables -P FORWARD "
+    "DROP` does as well"
+)
 
 
 class ForwardingUnfiltered(Notice, tag="forwarding_unfiltered"):
@@ -14,13 +19,9 @@ class ForwardingUnfiltered(Notice, tag="forwarding_unfiltered"):
         "this machine forwards IPv{version} for the hub, and no firewall drops forwarded packets "
         "by default, so its neighbours can route through it too"
     )
-    advice = (
-        "if it has containers or a second network, give it such a firewall; nefia admits the "
-        "tunnel in ufw, iptables and firewalld"
-    )
-    remedy = (
-        "If the machine has containers or a second network, open nefia's ports, and enable ufw or "
-        "firewalld."
+    step = (
+        "if it has containers or a second network, open nefia's ports, and give it such a "
+        "firewall; nefia admits the tunnel in ufw, iptables and firewalld"
     )
     version: int
     """4 or 6."""
@@ -34,22 +35,14 @@ class DockerFirewallOff(Notice, tag="docker_firewall_off"):
         "Docker's firewall is off, since forwarding was on before Docker started. Neighbours may "
         "reach containers' unpublished ports, and this machine's other networks"
     )
-    remedy = (
-        "Check that no file in /etc/sysctl.d sets net.ipv4.ip_forward. On a container's host, "
-        "`scripts/prepare-host` takes out the line that it wrote before 0.6. When that machine can "
-        "be spared, reboot it. If it routes nothing else, `iptables -P FORWARD DROP` does as well."
-    )
+    step = f"see to it that no file in /etc/sysctl.d sets net.ipv4.ip_forward. {_THEN_REBOOT}"
     in_container: bool
     """Whether nefia runs in a container, whose host `prepare-host` has prepared."""
 
-    def advised(self) -> str:
-        first = "see to it that no file in /etc/sysctl.d sets net.ipv4.ip_forward"
+    def chosen_step(self) -> str:
         if self.in_container:
-            first = "on the host, run this version's scripts/prepare-host"
-        return (
-            f"{first}. When this machine can be spared, reboot it. If it routes nothing else, "
-            "iptables -P FORWARD DROP does as well"
-        )
+            return f"on the host, run this version's `scripts/prepare-host`. {_THEN_REBOOT}"
+        return self.step
 
 
 class ForwardingOff(TunnelWarning, tag="tunnel_forwarding_off"):
@@ -57,10 +50,7 @@ class ForwardingOff(TunnelWarning, tag="tunnel_forwarding_off"):
 
     headline = "{service}: forwarding is off"
     says = "{service}: peers are routed, but forwarding is off"
-    remedy = (
-        "Turn forwarding on for each server, and keep that in /etc/sysctl.d. `nefia why` "
-        "names the sysctls."
-    )
+    step = "set {sysctls} to 1 on each server, and keep that in /etc/sysctl.d"
     impact = Impact.OUTAGE
     sysctls: Public[list[str]]
     """The settings that must be 1."""
@@ -69,7 +59,11 @@ class ForwardingOff(TunnelWarning, tag="tunnel_forwarding_off"):
         is_only_ipv6 = all(each.startswith("net.ipv6.") for each in self.sysctls)
         return Impact.PARTIAL_OUTAGE if is_only_ipv6 else self.impact
 
-    def advised(self) -> str:
+    def chosen_step(self) -> str:
+        return "{on_host}" if is_container() else self.step
+
+    @property
+    def on_host(self) -> str:
         return how_to_turn_on(self.sysctls)
 
 
@@ -77,12 +71,13 @@ class OnlyHubReachesPeers(Notice, tag="tunnel_routes_not_forwarded"):
     """Networks are routed to peers, but the kernel does not forward. That may be intended."""
 
     says = "{service}: only the hub reaches the networks behind its peers"
-    remedy = (
-        "If other hosts need those networks, turn forwarding on for each server. `nefia "
-        "why` names the sysctls."
-    )
+    step = "for other hosts, set {sysctls} to 1 on each server"
     service: Public[str]
     sysctls: Public[list[str]]
 
-    def advised(self) -> str:
-        return f"for other hosts, {how_to_turn_on(self.sysctls)}"
+    def chosen_step(self) -> str:
+        return "for other hosts, {on_host}" if is_container() else self.step
+
+    @property
+    def on_host(self) -> str:
+        return how_to_turn_on(self.sysctls)

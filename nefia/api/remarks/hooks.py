@@ -1,7 +1,5 @@
 """The warnings about the operator's own commands: hooks and `can_run`."""
 
-import shlex
-
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import MachineFault, StatusWarning
 
@@ -13,14 +11,11 @@ class HookLinkMissing(MachineFault, tag="hook_link_missing"):
         "{hook} of {service} names the interface {interface}, which {node} does not have, so "
         "clients may not get through while {node} leads"
     )
-    advice = (
-        "make the hook fit all machines, as with -s NETWORK ! -o %i in a NAT rule, and change "
-        "PostDown alike"
-    )
     headline = "{node} lacks the interface {interface} that {service} needs"
-    remedy = (
-        "Compare the tunnel's file with `ip link` on that node, correct the file and push it. If "
-        "the interface exists only while the services run, add this code to `ignore_warnings`."
+    step = (
+        "make the hook fit all machines, as with `-s NETWORK ! -o %i` in a NAT rule, and change "
+        "`PostDown` alike. If the interface exists only while the services run, add this code to "
+        "`ignore_warnings`"
     )
     lasts_seconds = 60.0  # After a boot, other programs may still be making their interfaces.
     subject_fields = ("node", "service", "interface")
@@ -35,9 +30,8 @@ class CheckStopsKeepalived(MachineFault, tag="check_stops_keepalived"):
     """A check stops keepalived to force a failover. nefia goes by its exit status alone."""
 
     says = "{check} of {service} stops keepalived {place}, which moves nothing"
-    advice = "write exit 1 there instead"
     headline = "a check of {service} cannot make it fail over"
-    remedy = "Write `exit 1` instead of that command, and push the script."
+    step = "write `exit 1` there instead, and push"
     service: Public[str]
     check: Public[str]
     """`can_run`, `check` or `ready`."""
@@ -49,25 +43,21 @@ class EnvFileWritable(MachineFault, tag="env_file_writable"):
     """Every user of the machine can change a service's `env_file`."""
 
     headline = "any user can choose what {service} runs"
-    remedy = "Run `chmod o-w` on that file, and check that nobody has changed it."
+    step = "run `chmod o-w {path:sh}`, and check that nobody has changed the file"
     service: Public[str]
     path: Public[str]
 
     says = "any user can change {path}, and so choose what {service} runs"
 
-    def advised(self) -> str:
-        return f"run chmod o-w {shlex.quote(self.path)}"
-
 
 class DemotionFailed(StatusWarning, tag="demotion_failed"):
     """A hook's `on_demote` has failed after a crash."""
 
-    remedy = (
-        "Switch the service off by hand on that node, repair its `on_demote`, and then restart "
-        "nefia there."
+    step = (
+        "switch it off by hand on that node, repair its `on_demote`, and restart nefia there to "
+        "end this warning"
     )
     says = "{service} may still be on here, since its on_demote failed after a crash ({error})"
-    advice = "switch it off by hand, and restart nefia to end this warning"
     service: Public[str]
     error: str
 
@@ -80,8 +70,7 @@ class PromotionNotRecorded(StatusWarning, tag="promotion_not_recorded"):
         "the on_promote of {services} is not recorded in {directory}: {error}. After a power loss, "
         "on_demote may not run on this node"
     )
-    advice = "free or repair that disk; the daemon keeps trying"
-    remedy = "Free or repair the disk with that directory. The daemon keeps trying."
+    step = "free or repair that disk; the daemon keeps trying"
     services: Public[list[str]]
     directory: Public[str]
     error: str
@@ -90,9 +79,9 @@ class PromotionNotRecorded(StatusWarning, tag="promotion_not_recorded"):
 class CheckCannotStart(StatusWarning, tag="check_cannot_start"):
     """A service's `can_run` command cannot be started on this node, so it counts as failed."""
 
-    remedy = (
-        "Install the `can_run` command on that node, or correct its path and permissions. `nefia "
-        "config check` shows what is missing."
+    step = (
+        "install the `can_run` command on that node, or correct its path and permissions. `nefia "
+        "config check` shows what is missing"
     )
     follows_from = ("node_unfit",)
     explains = ("node_unfit",)

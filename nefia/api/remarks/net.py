@@ -8,14 +8,13 @@ class ClonedNode(StatusWarning, tag="cloned_node"):
     """A second machine, at `host`, runs with a copy of a member's data directory."""
 
     headline = "a second machine runs as {node_id}"
-    remedy = (
-        "Stop nefia on the second machine. Once you are sure that it is the copy, empty its data "
-        "directory. To use that machine, invite it under a name of its own."
+    step = (
+        "stop nefia on {host}. Once you are sure that it is the copy, empty its data directory. To "
+        "use that machine, invite it under a name of its own"
     )
     scope = "cluster"
     subject_fields = ("node_id",)
     says = "a second machine, at {host}, runs as {node_id}, whose recorded address is {address}"
-    advice = "stop nefia on {host}. Once you are sure that it is the copy, empty its data directory"
     node_id: Public[str]
     host: Public[str]
     """The IP address from which the copy connects."""
@@ -27,13 +26,12 @@ class ListensOnLoopback(MachineFault, tag="listens_on_loopback"):
     """The name in this node's `bind_addr` stands for a loopback address on its own machine."""
 
     headline = "no other machine can reach the Raft port"
-    remedy = (
-        "Write 0.0.0.0 or the machine's IP address in that node's `bind_addr`, and restart its "
-        "daemon. `advertise_addr` may keep the name."
+    step = (
+        "write 0.0.0.0:{port} or this machine's IP address there, and restart the daemon. "
+        "`advertise_addr` may keep the name"
     )
     explains = ("no_leader", "raft_port_unreachable")
     says = "no other machine can reach port {port}, because {host} in {key} is {ip} on this machine"
-    advice = "write 0.0.0.0:{port} or this machine's IP address there"
     key: Public[str]
     """The key in nefia.yaml."""
     host: Public[str]
@@ -45,15 +43,11 @@ class MemberPortsOpen(StatusWarning, tag="tunnel_reaches_member_ports"):
     """A tunnel without access rules runs although the kernel has refused its table."""
 
     headline = "the peers of {interface} can reach the members' ports"
-    remedy = (
-        "Use Linux 5.12 or later with nf_tables on that node, or close the members' ports to the "
-        "tunnel in your firewall."
-    )
+    step = "use Linux 5.12 or later with nf_tables, or close them in your firewall"
     says = (
         "the peers of {interface} can reach the members' ports and link-local addresses, since "
         "nftables refuses to close them ({error})"
     )
-    advice = "use Linux 5.12 or later with nf_tables, or close them in your firewall"
     interface: Public[str]
     error: str
 
@@ -62,14 +56,10 @@ class OwnAddressMissing(Fault, tag="own_address_missing"):
     """This node has no leader, no member connects to it, and its machine lacks the address in its
     `bind_addr`."""
 
-    advice = (
+    headline = "{node} does not have its address"
+    step = (
         "give this machine {ip} again, as a static address or a DHCP reservation. If it is to keep "
         "another address, follow docs/operate/addresses.md"
-    )
-    headline = "{node} does not have its address"
-    remedy = (
-        "Give that machine its address again, as a static address or a DHCP reservation. If it is "
-        "to keep another address, follow docs/operate/addresses.md."
     )
     explains = ("no_leader", "member_unreachable")
     alerts = False  # It has no leader to tell.
@@ -91,13 +81,10 @@ class RaftPortUnreachable(Fault, tag="raft_port_unreachable"):
 
     says = "{node} reaches {peers}, but no member's connection arrives"
     headline = "no connection arrives at {node}"
-    advice = (
+    step = (
         "open port {port} for TCP and UDP in this machine's firewall, and in any between the "
-        "members"
-    )
-    remedy = (
-        "Open that machine's Raft port for TCP and UDP, in its firewall and any in between. If it "
-        "is open, compare the address in `nefia cluster members` with the node's `bind_addr`."
+        "members. If it is open, compare the address in `nefia cluster members` with this node's "
+        "`bind_addr`"
     )
     explains = ("no_leader",)
     alerts = False  # It has no leader to tell.
@@ -117,10 +104,10 @@ class RaftPortUnreachable(Fault, tag="raft_port_unreachable"):
             lacks = f", and it has the address {self.present_ip}, but advertises {self.foreign_ip}"
         return self.filled(self.says) + (lacks if self.foreign_ip else "")
 
-    def advised(self) -> str:
+    def chosen_step(self) -> str:
         if not self.foreign_ip:
-            return super().advised()
+            return self.step
         return (
-            f"give this machine {self.foreign_ip} again, unless NAT forwards that address; in that "
-            f"case open port {self.port} for TCP and UDP"
+            "give this machine {foreign_ip} again, unless NAT forwards that address; in that case "
+            "open port {port} for TCP and UDP"
         )

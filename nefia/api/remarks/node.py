@@ -3,6 +3,7 @@
 import shlex
 
 from nefia.api.fields import Public
+from nefia.api.remarks import fact_of
 from nefia.api.remarks.causes import AnyCause, IsDrained, PriorityLowered, TooFewVotes, stalled_on
 from nefia.api.remarks.remark import Coded, Impact, MachineFault, Notice, StatusWarning
 from nefia.api.remarks.worded import Worded
@@ -14,8 +15,7 @@ from nefia.base.text import format_duration, format_size
 class ClocksDiffer(Notice, tag="clocks_differ"):
     """The clocks of two members are over a second apart. No other two are further apart."""
 
-    advice = "synchronize all clocks with NTP"
-    remedy = "Synchronize all clocks with NTP."
+    step = "synchronize all clocks with NTP"
     follows_from = ("clocks_strand_clients", "clock_overruled")
     scope = "cluster"
     behind: Public[str]
@@ -30,8 +30,7 @@ class ClocksStrandClients(StatusWarning, tag="clocks_strand_clients"):
     """Two servers' clocks are over 5 s apart, and WireGuard refuses a handshake from the past."""
 
     headline = "the clock of {behind} is behind that of {ahead}"
-    remedy = "Synchronize all clocks with NTP."
-    advice = "synchronize all clocks with NTP"
+    step = "synchronize all clocks with NTP"
     scope = "cluster"
     behind: Public[str]
     ahead: Public[str]
@@ -55,7 +54,8 @@ class LowDisk(StatusWarning, tag="low_disk"):
     """The disk with the data directory is nearly full."""
 
     headline = "the disk with the data directory is nearly full"
-    remedy = "Free space on that disk, or enlarge it. Delete nothing in nefia's data directory."
+    step = "free space on that disk, or enlarge it. Delete nothing in nefia's data directory"
+    event = "disk_low"
     lasts_seconds = 0.0
     free_bytes: int
     size_bytes: int
@@ -78,11 +78,10 @@ class DisksStalled(StatusWarning, tag="disks_stalled"):
     """These members do not finish their writes. A throttled processor can look the same."""
 
     headline = "writes do not finish on {nodes}"
-    remedy = (
-        "Look for failing storage, a running fsfreeze or backup, and a CPU limit on those "
-        "machines. On a virtual machine, `top` shows stolen time as `st`."
+    step = (
+        "look for failing storage, a running fsfreeze or backup, and a CPU limit on those "
+        "machines. On a virtual machine, `top` shows stolen time as `st`"
     )
-    advice = "look there for failing storage, a running fsfreeze or backup, and a CPU limit"
     follows_from = ("node_unfit",)
     explains = ("node_unfit",)
     scope = "cluster"
@@ -102,41 +101,33 @@ class LostEntries(StatusWarning, tag="entries_lost"):
     """A node has lost acknowledged entries. `record` is a line of this node's `file`."""
 
     headline = "acknowledged changes are lost"
-    remedy = (
-        "Check whether recent changes are missing, and make them again. Once you have, delete the "
-        "file that `nefia why` on that node names. Never revert a member to a snapshot of "
-        "its machine."
+    step = (
+        "check whether recent changes are missing, and make them again. Once you have, delete "
+        "{file} to end this warning. Never revert a member to a snapshot of its machine"
     )
+    event = "entries_lost"
     lasts_seconds = 0.0
     says = "{record}"
-    advice = (
-        "check whether recent changes are missing, and make them again. Once you have, delete "
-        "{file} to end this warning"
-    )
     record: Public[str]
     file: Public[str]
 
 
 class MemberKnowsOfLoss(StatusWarning, tag="member_entries_lost"):
-    remedy = (
-        "Run `nefia cluster status` on that member, and follow its warning about the lost entries."
-    )
+    step = "run `nefia cluster status` on {node}, and follow its warning about the lost entries"
     scope = "cluster"
     follows_from = ("entries_lost",)
     says = "{node} knows of acknowledged entries that a node has lost"
-    advice = "run nefia cluster status on {node}"
     node: Public[str]
 
 
 class MemberNotFenced(StatusWarning, tag="member_not_fenced"):
-    remedy = (
-        "Run `nefia cluster status` on that member. If the warning stays, reboot it: its services "
-        "may run on two nodes."
+    step = (
+        "run `nefia cluster status` on {node}. If the warning stays, reboot it: its services may "
+        "run on two nodes"
     )
     scope = "cluster"
     follows_from = ("fencing_failed",)
     says = "{node} could not fence its services, and may still run some"
-    advice = "run nefia cluster status on {node}"
     node: Public[str]
 
 
@@ -145,8 +136,9 @@ class LogWasRepaired(Notice, tag="log_was_repaired"):
 
     headline = "a corrupt log was repaired"
     says = "this node's log was corrupt, and was repaired from the other members"
-    remedy = "Check that machine's disk. No data is lost."
+    step = "check that machine's disk. No data is lost"
     alerts = True
+    event = "log_was_damaged"
     lasts_seconds = 0.0
 
     def has_lapsed(self, age_seconds: float) -> bool:
@@ -160,16 +152,15 @@ class CpuStarved(StatusWarning, tag="cpu_starved"):
     """A member's daemon repeatedly waits for the processor, as on a throttled machine."""
 
     headline = "{node} gets too little CPU time"
-    remedy = (
-        "Look for a CPU limit on that machine, its container or `nefia.service`, for used-up CPU "
+    step = (
+        "look for a CPU limit on {node}, its container or `nefia.service`, for used-up CPU "
         "credits, for other busy programs, and for swapping. `top` shows stolen time as `st`. "
-        "Meanwhile, `nefia cluster drain` keeps the services off that node."
+        "Meanwhile, `nefia cluster drain {node}` keeps the services off it"
     )
     says = (
         "{node} gets too little CPU time: its daemon has waited {late_ms} ms for the processor, "
         "again and again, so it answers late"
     )
-    advice = "look for a CPU limit or an overloaded machine"
     scope = "cluster"
     # It does not explain `member_unreachable`, since a starved member can die like any other.
     explains = ("node_unfit", "slow_voters", "leader_stuck", "no_standby_ready")
@@ -182,14 +173,13 @@ class CpuScarce(Notice, tag="cpu_scarce"):
     """This node's daemon often waits long for the processor, but its timeouts still bear that."""
 
     headline = "{node} is short of CPU time"
-    remedy = CpuStarved.remedy
+    step = CpuStarved.step
     alerts = True
     lasts_seconds = 60.0
     says = (
         "{node} is short of CPU time: its daemon often waits long for the processor, so changes "
         "and switchovers are slow"
     )
-    advice = "look for a CPU limit or an overloaded machine"
     node: Public[str]
 
 
@@ -200,13 +190,9 @@ class SlowVoters(StatusWarning, tag="slow_voters"):
     """These voters always answer late."""
 
     headline = "voters answer late"
-    remedy = (
-        "Check the links and the load of those voters. If they are just far away, raise the "
-        "timeouts below `cluster.raft` on all nodes."
-    )
-    advice = (
-        "check their links and their load. If they are just far away, raise the timeouts on all "
-        "nodes"
+    step = (
+        "check their links and their load. If they are just far away, raise the timeouts below "
+        "`cluster.raft` on all nodes"
     )
     scope = "cluster"
     follows_from = ("member_unreachable", "disks_stalled")
@@ -228,10 +214,10 @@ class SlowVoters(StatusWarning, tag="slow_voters"):
 
 class LeaderStuck(StatusWarning, tag="leader_stuck"):
     headline = "changes fail on the leader {leader}"
-    remedy = (
-        "Repair the storage, the links or the lack of CPU time that keeps a majority from storing "
+    step = (
+        "repair the storage, the links or the lack of CPU time that keeps a majority from storing "
         "changes. Until then, running services are not stopped, but nothing can be changed. If you "
-        "do not see the cause, run `nefia why` on the leader."
+        "do not see the cause, run `nefia why` on the leader"
     )
     scope = "cluster"
     impact = Impact.LIMITATION
@@ -249,14 +235,10 @@ class LargeMessagesLost(StatusWarning, tag="large_messages_lost"):
     """Only small messages pass between each of these pairs of members."""
 
     headline = "large messages between members are lost"
-    remedy = (
-        "Test the path between those members with `ping -M do -s SIZE`, and lower the MTU of their "
-        "interfaces to what passes. A full conntrack table, a firewall that drops new "
-        "connections, or a member with hardly any CPU time looks the same."
-    )
-    advice = (
-        "suspect the MTU, and test it with ping -M do -s SIZE. A full conntrack table, or a "
-        "member with hardly any CPU time, looks the same"
+    step = (
+        "suspect the MTU: test it with `ping -M do -s SIZE`, and lower that of the members' "
+        "interfaces to what passes. A full conntrack table, a firewall that drops new connections, "
+        "or a member with hardly any CPU time looks the same"
     )
     scope = "cluster"
     explains = ("leader_stuck", "no_standby_ready")
@@ -271,7 +253,7 @@ class UdpUnavailable(StatusWarning, tag="udp_unavailable"):
     """The leader's datagrams do not arrive. `port_error` is set if this node cannot listen."""
 
     headline = "the Raft port does not work for UDP"
-    remedy = "Open the Raft port for UDP as well as TCP between all members."
+    step = "open the Raft port for UDP as well as TCP between all members"
     leader: Public[str]
     port_error: Public[str]
     wait_seconds: float
@@ -289,11 +271,10 @@ class LeaseTooShort(StatusWarning, tag="lease_too_short"):
     """A shortened `leader_lease` has repeatedly run out, or nearly."""
 
     headline = "leader_lease is too short"
-    remedy = (
-        "Raise the timeouts below `cluster.raft` on all nodes. Without those keys, the defaults "
-        "apply."
+    step = (
+        "raise the timeouts below `cluster.raft` on all nodes. Without those keys, the defaults "
+        "apply"
     )
-    advice = "raise the timeouts on all nodes"
     lease_seconds: float
     times: int
     """How often it has run out, or nearly, in the last `within_seconds`."""
@@ -312,11 +293,10 @@ class ServicesInterrupted(StatusWarning, tag="services_interrupted"):
     """This node's lease has lapsed again and again, and each time a service was stopped."""
 
     headline = "the services are interrupted again and again"
-    remedy = (
-        "Check that node's links to the others and its load, or raise the timeouts below "
-        "`cluster.raft` on all nodes."
+    step = (
+        "check its links to the other nodes and its load, or raise the timeouts below "
+        "`cluster.raft` on all nodes"
     )
-    advice = "check its links to the other nodes and its load, or raise the timeouts"
     times: int
     """How often that has happened in the last `within_seconds`."""
     within_seconds: float
@@ -332,9 +312,9 @@ class LeaseReturned(Notice, tag="lease_returned"):
     """The lease ran out and came back without an election."""
 
     headline = "the lease ran out and came back"
-    remedy = (
-        "Check that the Raft port is open for UDP on all nodes. If it recurs, look for lost "
-        "packets or an overloaded machine, or raise the timeouts below `cluster.raft`."
+    step = (
+        "if it recurs, look for lost packets or an overloaded machine, or raise the timeouts below "
+        "`cluster.raft`"
     )
     follows_from = ("services_interrupted", "lease_too_short")
     times: int
@@ -350,9 +330,9 @@ class LeaseReturned(Notice, tag="lease_returned"):
             f"{format_duration(self.within_seconds)}. That restarts commands, hooks and units"
         )
 
-    def advised(self) -> str:
+    def chosen_step(self) -> str:
         if self.udp_works:
-            return "if it recurs, look for lost packets or overload, or raise the timeouts"
+            return self.step
         return (
             "no member answered by UDP: open the Raft port for UDP on all nodes, so that the lease "
             "survives a brief network interruption"
@@ -364,41 +344,33 @@ class LeaseReturned(Notice, tag="lease_returned"):
 
 class SplitBrain(StatusWarning, tag="split_brain"):
     headline = "split brain, so the services may run twice"
-    remedy = (
-        "Stop the daemons of the nodes that the recovery left out now, and keep them off until "
-        "their data directories are emptied."
-    )
+    step = "stop their daemons now, and keep them off until their data directories are emptied"
     scope = "cluster"
     lasts_seconds = 0.0
     says = (
         "split brain: the nodes that nefia cluster recover left out have a leader (according to "
         "{peers}), so the services may run twice"
     )
-    advice = "stop their daemons, and keep them off until their data directories are emptied"
     peers: Public[tuple[str, ...]]
     """The nodes that report the other leader."""
 
 
 class ReplacedClusterRuns(StatusWarning, tag="replaced_cluster_runs"):
     headline = "the replaced cluster still runs, so services may run twice"
-    remedy = (
-        "Stop the daemon on those peers now, and keep it off until their data directories are "
-        "emptied."
-    )
+    step = "stop the daemon on {peers} now, and keep it off until its data directory is emptied"
     scope = "cluster"
     lasts_seconds = 0.0
     says = (
         "a running peer ({peers}) belongs to the cluster that nefia restore has replaced, so the "
         "services may run twice"
     )
-    advice = "stop its daemon, and keep it off until its data directory is emptied"
     peers: Public[tuple[str, ...]]
 
 
 class PeerNotAsked(StatusWarning, tag="peer_not_asked"):
-    remedy = (
-        "Start that peer, or repair the connection to it. If it no longer exists, take it out of "
-        "`peers` in nefia.yaml."
+    step = (
+        "start {peer}, or repair the connection to it. If it no longer exists, take it out of "
+        "`peers` in nefia.yaml"
     )
     subject_fields = ("peer",)
     says = "cannot ask {peer} whether it has a cluster of its own: {error}"
@@ -407,9 +379,9 @@ class PeerNotAsked(StatusWarning, tag="peer_not_asked"):
 
 
 class UnprovenCluster(StatusWarning, tag="unproven_cluster"):
-    remedy = (
-        "Run `nefia cluster status` on that peer. If it belongs elsewhere, take it out of `peers` "
-        "in nefia.yaml; otherwise give it a certificate of this cluster's CA."
+    step = (
+        "run `nefia cluster status` on {peer}. If it belongs elsewhere, take it out of `peers` in "
+        "nefia.yaml; otherwise give it a certificate of this cluster's CA"
     )
     subject_fields = ("peer",)
     says = "{peer} says that it has a cluster of its own, and cannot prove it: {error}"
@@ -421,9 +393,9 @@ class DuplicateCluster(StatusWarning, tag="duplicate_cluster"):
     """This cluster runs no services, and yields to `other`, which is null if it has another CA."""
 
     headline = "the services do not run, because there is a second cluster"
-    remedy = (
-        "Decide which cluster to keep. Once you have, stop the daemon on each node of the other "
-        "one, and move its data away; then add the node to the kept cluster."
+    step = (
+        "decide which cluster to keep. If it is the other, stop each daemon of this one, empty its "
+        "data directory and start it again; {then_join}"
     )
     scope = "cluster"
     explains = ("service_down", "no_leader")
@@ -439,21 +411,24 @@ class DuplicateCluster(StatusWarning, tag="duplicate_cluster"):
             f"cluster, {self.own}, yields to it: its services do not run"
         )
 
-    def advised(self) -> str:
-        reset = "stop this daemon, empty its data directory and start it again"
-        if self.other is None:
-            reset = "stop this daemon, move its data, nefia.yaml and certificates away"
+    @property
+    def then_join(self) -> str:
+        return self.how_to_join or "none of its nodes answers now"
+
+    def chosen_step(self) -> str:
+        if self.other is not None:
+            return self.step
         return (
-            f"decide which cluster to keep. If it is the other, {reset}; "
-            f"{self.how_to_join or 'none of its nodes answers now'}"
+            "decide which cluster to keep. If it is the other, stop each daemon of this one, move "
+            "its data, nefia.yaml and certificates away; {then_join}"
         )
 
 
 class StateDiverged(StatusWarning, tag="state_differs"):
-    remedy = (
-        "Take a backup on each of those nodes, and report the bug. A node that differs from the "
+    step = (
+        "take a backup on each of those nodes, and report the bug. A node that differs from the "
         "majority repairs itself. If there are only two members, replace the one whose state is "
-        "wrong."
+        "wrong"
     )
     scope = "cluster"
     says = "the state of this node differs from that of {nodes}"
@@ -468,11 +443,12 @@ class StateNearlyFull(StatusWarning, tag="state_nearly_full"):
     """The state has reached this part of its limit, or of a fixed bound if that is null."""
 
     headline = "the state is nearly full"
-    remedy = (
-        "Raise `state_limit`, if all members have the memory. Or see `nefia why` for what "
-        "takes the room, and if nobody needs that any more, delete it."
+    step = (
+        "raise `state_limit`, if all members have the memory. Or if nobody needs what takes the "
+        "room, delete it"
     )
     scope = "cluster"
+    event = "state_full"
     lasts_seconds = 0.0
     ratio: float
     """1 at the limit."""
@@ -504,33 +480,33 @@ class StateNearlyFull(StatusWarning, tag="state_nearly_full"):
             said += f"; the largest queue is {queue}, and most of its tasks are {self.task_state}"
         return said
 
-    def advised(self) -> str:
+    def chosen_step(self) -> str:
         if not self.limit_bytes:
             return self._how_to_make_room()
-        return f"raise state_limit, if all members have the memory. Or {self._how_to_make_room()}"
+        return f"raise `state_limit`, if all members have the memory. Or {self._how_to_make_room()}"
 
     def _how_to_make_room(self) -> str:
         if self.is_half:
             return self._how_to_remove_tasks()
         if self.parts.startswith("sessions"):
-            return "if sessions are no longer in use, close them with nefia session close"
+            return "if sessions are no longer in use, close them with `nefia session close`"
         if self.parts.startswith("request ids"):
             return (
-                "push and claim in batches, and run nefia kv put less often, since each request id "
-                "is kept for an hour"
+                "push and claim in batches, and run `nefia kv put` less often, since each request "
+                "id is kept for an hour"
             )
         if self.parts.startswith("kv"):
-            return "if keys are no longer in use, remove them with nefia kv delete"
+            return "if keys are no longer in use, remove them with `nefia kv delete`"
         if self.parts.startswith("tunnel peers"):
-            return "if peers are no longer in use, remove them with nefia tunnel remove"
+            return "if peers are no longer in use, remove them with `nefia tunnel remove`"
         return self._how_to_remove_tasks()
 
     def _how_to_remove_tasks(self) -> str:
         if not self.queue:
-            return "if nobody needs the finished tasks, run nefia queue remove --state done"
+            return "if nobody needs the finished tasks, run `nefia queue remove --state done`"
         if self.task_state == "leased":
             return "let the queue's workers finish its tasks"
-        delete = f"nefia queue remove --queue {shlex.quote(self.queue)} --state {self.task_state}"
+        delete = "`nefia queue remove --queue {queue:sh} --state {task_state}`"
         if self.task_state == "pending":
             return f"find out why no worker takes the tasks. If they need not run, use {delete}"
         return f"if nobody needs those tasks, delete them with {delete}"
@@ -538,11 +514,11 @@ class StateNearlyFull(StatusWarning, tag="state_nearly_full"):
 
 class TooLittleMemory(StatusWarning, tag="too_little_memory"):
     headline = "{node} has too little memory"
-    remedy = "Give that machine more memory, or lower `state_limit` on all nodes."
+    step = "give it more memory or lower `state_limit` on all nodes"
     scope = "cluster"
+    event = "memory_low"
     lasts_seconds = 0.0
     says = "{node} is too small: {cause}"
-    advice = "give it more memory or lower state_limit"
     node: Public[str]
     cause: AnyCause
 
@@ -551,10 +527,7 @@ class StateLimitDiffers(StatusWarning, tag="state_limit_differs"):
     """The `state_limit` in this node's nefia.yaml is not the one in force."""
 
     headline = "its state_limit is not in force"
-    remedy = (
-        "Write the same `state_limit` into nefia.yaml on all nodes, and reload them. During an "
-        "upgrade, finish that first."
-    )
+    step = "write the same value on all nodes and reload them. During an upgrade, finish that first"
     lasts_seconds = 300.0
     configured_bytes: int
     in_force_bytes: int | None
@@ -567,16 +540,12 @@ class StateLimitDiffers(StatusWarning, tag="state_limit_differs"):
         in_force = format_size(self.in_force_bytes) if self.in_force_bytes else "none"
         return f"{own}, but {in_force} is in force"
 
-    def advised(self) -> str:
-        return "write the same value on all nodes and reload them"
-
 
 class NoStateLimit(StatusWarning, tag="no_state_limit"):
     """An upgraded cluster has no `state_limit`, and is outgrowing this node's memory."""
 
     headline = "the state has no limit, and may exhaust the memory"
-    remedy = "Set `state_limit` in nefia.yaml on all nodes, and reload them."
-    advice = "set state_limit in nefia.yaml"
+    step = "set `state_limit` in nefia.yaml on all nodes, and reload them"
     used_bytes: int
     memory_bytes: int
     """The memory that this node may use."""
@@ -599,13 +568,12 @@ class NoStandbyReady(StatusWarning, tag="no_standby_ready"):
     """No other node is ready to take over, for these causes."""
 
     headline = "no other node is ready to take over"
-    remedy = (
-        "Start, repair or resume another server, and until then do not stop the leader. `nefia "
+    step = (
+        "start, repair or resume another server, and until then do not stop the leader. `nefia "
         "cluster members -o wide` shows the state of each. If you do not see a server's cause, run "
-        "`nefia why` there. If a service has failed on a server and is repaired, `nefia "
-        "cluster transfer-leader --to NODE` clears that server's record."
+        "`nefia why` there. If a service has failed on a server and is repaired, `nefia cluster "
+        "transfer-leader --to NODE` clears that server's record"
     )
-    advice = "run nefia why there"
     scope = "cluster"
     follows_from = (
         "member_unreachable",
@@ -626,9 +594,9 @@ class NoStandby(Notice, tag="no_standby"):
 
     follows_from = ("drain_forgotten",)
     headline = "no other node is meant to take over"
-    remedy = (
-        "If a server is drained and its maintenance is over, run `nefia cluster resume NODE`. "
-        "Otherwise add a second server."
+    step = (
+        "if a server is drained and its maintenance is over, run `nefia cluster resume NODE`. "
+        "Otherwise add a second server"
     )
     scope = "cluster"
     causes: dict[str, AnyCause]
@@ -641,7 +609,7 @@ class NoStandby(Notice, tag="no_standby"):
 class DrainForgotten(Notice, tag="drain_forgotten"):
     """Drains have left no standby for a day. The services stop if the leader fails."""
 
-    remedy = "Once their maintenance is over, run `nefia cluster resume NODE` for these nodes."
+    step = "once their maintenance is over, run `nefia cluster resume NODE` for these nodes"
     alerts = True
     scope = "cluster"
     lasts_seconds = 0.0
@@ -656,7 +624,7 @@ class TooFewVoters(Notice, tag="too_few_voters"):
     """A failover needs three voters."""
 
     headline = "there is no failover without three voters"
-    remedy = "Add members with `nefia cluster invite` until there are three."
+    step = "add members with `nefia cluster invite` until there are three"
     scope = "cluster"
     voters: int
 
@@ -671,7 +639,7 @@ class TooFewVoters(Notice, tag="too_few_voters"):
 class StandbyNotReady(Notice, tag="standby_not_ready"):
     headline = "{node} is not ready to take over"
     says = "{node} is not ready to take over: {cause}"
-    remedy = "If that lasts, run `nefia why` on that node."
+    step = "if that lasts, run `nefia why` on {node}"
     follows_from = (*NoStandbyReady.follows_from, NoStandbyReady.code(), "cpu_starved")
     scope = "cluster"
     node: Public[str]
@@ -680,10 +648,10 @@ class StandbyNotReady(Notice, tag="standby_not_ready"):
     def may_be_due_to(self, member: str) -> bool:
         return member == self.node or isinstance(self.cause, TooFewVotes)
 
-    def first_step(self) -> str:
+    def chosen_step(self) -> str:
         if isinstance(self.cause, IsDrained):
-            return f"Once its maintenance is over, run nefia cluster resume {self.node}."
-        return f"If that lasts, run nefia why on {self.node}."
+            return "once its maintenance is over, run `nefia cluster resume {node}`"
+        return self.step
 
 
 class NodeSuspect(Notice, tag="node_suspect"):
@@ -720,7 +688,7 @@ class TakeoverDelayed(Notice, tag="takeover_delayed"):
 class WeightedCheckFails(Notice, tag="weighted_check_fails"):
     headline = "a check of {services} fails on {node}"
     says = PriorityLowered.says
-    remedy = "Unless that is intended, repair what the service's `can_run` checks on that node."
+    step = "unless that is intended, repair what the service's `can_run` checks on that node"
     scope = "cluster"
     node: Public[str]
     services: Public[str]
@@ -731,9 +699,9 @@ class WeightedCheckFails(Notice, tag="weighted_check_fails"):
 
 class NoVirtualIpInterface(StatusWarning, tag="no_virtual_ip_interface"):
     headline = "{service} cannot run on {node}"
-    remedy = (
-        "Bring up that node's interface in the virtual IP's network, or correct the service's "
-        "`interface`."
+    step = (
+        "bring up that node's interface in the virtual IP's network, or correct the service's "
+        "`interface`"
     )
     follows_from = ("node_unfit",)
     explains = ("node_unfit",)
@@ -763,24 +731,20 @@ _DIFFERS = (
 
 class VirtualIpOnOtherLink(_OtherNetwork, MachineFault, tag="virtual_ip_on_other_link"):
     headline = "clients cannot follow {service} between {node} and {other_node}"
-    remedy = (
-        "Correct the service's `interface`, or give the nodes addresses in one network there. Put "
-        "a routed address on `interface: lo`."
+    step = (
+        "correct its `interface`, or give the nodes addresses in one network there. Put a routed "
+        "address on `interface: lo`"
     )
     scope = "cluster"
     says = _DIFFERS + "clients cannot follow the virtual IP from one to the other"
-    advice = (
-        "correct its interface, or give the nodes addresses in one network there. Put a routed "
-        "address on interface: lo"
-    )
 
 
 class VirtualIpNeedsRoute(_OtherNetwork, Notice, tag="virtual_ip_needs_route"):
     headline = "the virtual IP of {service} must be routed to the leader"
     says = _DIFFERS + "the virtual IP works only if it is routed to the leader"
-    remedy = (
-        "Check that something routes the virtual IP to the leader, as docs/guides/cloud-and-bgp.md "
-        "shows."
+    step = (
+        "check that something routes the virtual IP to the leader, as docs/guides/cloud-and-bgp.md "
+        "shows"
     )
     scope = "cluster"
 
@@ -790,8 +754,7 @@ class SourceFailed(StatusWarning, tag="conditions_unknown"):
 
     headline = "warnings may be missing"
     says = "warnings may be missing, because {source} has raised {kind}"
-    advice = "see this node's log, and report the bug"
-    remedy = "That is a bug in nefia. Report it, with the error from that node's log."
+    step = "see that node's log, and report the bug"
     source: Public[str]
     """The function."""
     kind: Public[str]
@@ -801,13 +764,9 @@ class SourceFailed(StatusWarning, tag="conditions_unknown"):
 class PendingWarning(Notice, tag="pending_warning"):
     """This becomes a warning if it lasts. A restart or a switchover looks the same at first."""
 
-    advice = "this becomes a warning if it lasts for a few more seconds"
-    remedy = "Wait a few seconds, since a restart or a switchover looks the same at first."
+    step = "wait a few seconds, since a restart or a switchover looks the same at first"
     warning: Coded
     """The warning that it would become."""
 
     def fact(self) -> str:
-        return self.warning.message
-
-    def first_step(self) -> str:
-        return self.remedy
+        return f"{fact_of(self.warning)}; this becomes a warning if it lasts"

@@ -7,8 +7,8 @@ from nefia.api.remarks.remark import MachineFault, StatusWarning
 class ServiceCannotStart(StatusWarning, tag="service_cannot_start"):
     """This node lacks what the portal needs at its next start. It stays eligible to lead."""
 
-    remedy = (
-        "Run `nefia config check` on that node, and supply what it lacks before the next failover."
+    step = (
+        "run `nefia config check` on that node, and supply what it lacks before the next failover"
     )
     cause: str
 
@@ -18,8 +18,7 @@ class ServiceCannotStart(StatusWarning, tag="service_cannot_start"):
 class PortalCertificateExpires(StatusWarning, tag="portal_certificate_expires"):
     """The certificate that the portal serves expires soon, or has expired."""
 
-    remedy = "Renew the portal's certificate file, and then run `nefia config push`."
-    advice = "renew {file}, then nefia config push"
+    step = "renew {file}, and then run `nefia config push`"
     scope = "cluster"
     service: Public[str]
     file: Public[str]
@@ -35,9 +34,9 @@ class PortalCertificateExpires(StatusWarning, tag="portal_certificate_expires"):
 class PortalHasNoCertificate(StatusWarning, tag="portal_has_no_certificate"):
     """The portal has not got its first certificate by ACME, so no browser can open it."""
 
-    remedy = (
-        "Check that the portal's name leads to it from the internet, and run `nefia portal renew`, "
-        "which shows the CA's answer."
+    step = (
+        "check that the portal's name leads to it from the internet, and run `nefia portal renew`, "
+        "which shows the CA's answer"
     )
     scope = "cluster"
     lasts_seconds = 120.0  # The first order takes a while.
@@ -48,21 +47,14 @@ class PortalHasNoCertificate(StatusWarning, tag="portal_has_no_certificate"):
     def fact(self) -> str:
         return f"{self.service}: it has no certificate yet" + (f": {self.why}" if self.why else "")
 
-    def advised(self) -> str:
-        return "to try again now, run nefia portal renew" if self.why else ""
-
 
 class PortalCertificateNotRenewed(StatusWarning, tag="portal_certificate_not_renewed"):
     """A renewal by ACME has failed or is overdue. The portal serves its old certificate."""
 
     headline = "{service}: its certificate was not renewed"
-    remedy = (
-        "Check that the portal's name leads to it from the internet, and run `nefia portal renew`, "
-        "which shows the CA's answer."
-    )
+    step = PortalHasNoCertificate.step
     scope = "cluster"
     says = "{service}: its certificate, which is valid until {expires_at}, was not renewed: {why}"
-    advice = "to try again now, run nefia portal renew"
     service: Public[str]
     expires_at: Public[str]
     why: str
@@ -71,9 +63,9 @@ class PortalCertificateNotRenewed(StatusWarning, tag="portal_certificate_not_ren
 class PortalSilent(StatusWarning, tag="portal_silent"):
     """The portal's process has stopped reporting that it serves."""
 
-    remedy = (
-        "If it recurs after nefia has restarted the portal, read `nefia service logs NAME`, and "
-        "check the leader's load and memory."
+    step = (
+        "if it recurs after nefia has restarted the portal, read `nefia service logs {service}`, "
+        "and check the leader's load and memory"
     )
     says = "{service}: it does not answer, and is restarted if that lasts for {seconds:g} s"
     service: Public[str]
@@ -83,12 +75,9 @@ class PortalSilent(StatusWarning, tag="portal_silent"):
 class PortalOverloaded(StatusWarning, tag="portal_overloaded"):
     """Within the last minute, the portal had no room for a visitor, or ended a request for one."""
 
-    remedy = (
-        "Look for a flood of requests, or for a slow OpenID provider. Tunnels are not affected."
-    )
+    step = "look for a flood of requests, or for a slow OpenID provider. Tunnels are not affected"
     scope = "cluster"
     says = "{service}: all its connections were in use, and it has dropped requests"
-    advice = "look for a flood, or for a slow OpenID provider"
     service: Public[str]
 
 
@@ -99,11 +88,10 @@ class PortalPortUnprotected(MachineFault, tag="portal_port_unprotected"):
         "any user of a standby can listen on {listen}, the port of {service}, and would get the "
         "visitors' cookies after a failover"
     )
-    advice = "write unix:/run/nefia-portal.sock or a port below 1024, and point the proxy there"
     headline = "a local user can take the portal's port"
-    remedy = (
-        "Let the portal listen on a Unix socket or on a port below 1024, and point the proxy "
-        "there. If you trust every local user, add this code to `ignore_warnings` instead."
+    step = (
+        "write `unix:/run/nefia-portal.sock` or a port below 1024, and point the proxy there. If "
+        "you trust every local user, add this code to `ignore_warnings` instead"
     )
     service: Public[str]
     listen: Public[str]

@@ -9,10 +9,10 @@ class PortDiverted(StatusWarning, tag="port_diverted"):
 
     says = "no client reaches {protocol} port {port} of {service}, since DNAT sends it to {target}"
     headline = "no client reaches {protocol} port {port} of {service}"
-    remedy = (
-        "Let the other program leave the virtual IP alone, or give one of the two another port. If "
+    step = (
+        "let the other program leave the virtual IP alone, or give one of the two another port. If "
         "the tunnel is hit and that has to wait, move the leadership to a node without that rule, "
-        "with `nefia cluster transfer-leader`."
+        "with `nefia cluster transfer-leader`"
     )
     impact = Impact.LIMITATION
     subject_fields = ("service", "port")

@@ -9,17 +9,13 @@ class PublicName(MachineFault, tag="public_name"):
     its nefia.yaml does not name `tls_enabled`."""
 
     headline = "{host} is a public address, and the cluster has no mTLS"
-    remedy = (
-        "Set up mTLS, or move the members to private addresses (docs/operate/certificates.md). "
+    step = (
+        "set up mTLS, or move the members to private addresses (docs/operate/certificates.md). "
         "Only if a firewall admits nobody but the members, write `tls_enabled: false` on each, and "
-        "restart it."
+        "restart it"
     )
     subject_fields = ("key",)
     says = "{host} in {key} is the public address {ip}, which is refused without mTLS"
-    advice = (
-        "use a private address, or set up mTLS (docs/operate/certificates.md). Only if a firewall "
-        "admits nobody but the members, write tls_enabled: false"
-    )
     key: Public[str]
     """The key in nefia.yaml."""
     host: Public[str]

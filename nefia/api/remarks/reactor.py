@@ -8,13 +8,10 @@ from nefia.base.text import format_size
 class ActionsDead(StatusWarning, tag="reactor_actions_dead"):
     """Alerts or commands of the Reactor have failed in all their attempts."""
 
-    remedy = (
-        "See the errors with `nefia queue list --queue _reactor --state dead`. Repair the cause, "
-        "and then retry those tasks. If they are no longer needed, remove them instead."
-    )
-    advice = (
-        "fix that, and run nefia queue retry --queue _reactor --state dead. If they are no longer "
-        "needed, delete them with nefia queue remove --queue _reactor --state dead"
+    step = (
+        "repair the cause, and run `nefia queue retry --queue _reactor --state dead`. `nefia queue "
+        "list --queue _reactor --state dead` shows all errors. If those tasks are no longer "
+        "needed, delete them with `nefia queue remove --queue _reactor --state dead`"
     )
     scope = "cluster"
     count: int
@@ -36,23 +33,22 @@ class ReactorCertificateExpires(StatusWarning, tag="reactor_certificate_expires"
     """The certificate that the Reactor serves to beacons expires soon, or has expired."""
 
     headline = "the Reactor's certificate must be renewed"
-    remedy = "Renew the Reactor's certificate file, and then run `nefia config push`."
+    step = "renew {file}, and then run `nefia config push`"
     scope = "cluster"
     service: Public[str]
     file: Public[str]
     expires_at: Public[str]
 
     says = "{service}: beacons accept its certificate only until {expires_at}"
-    advice = "renew {file}, then nefia config push"
 
 
 class ReactorPublicWithoutTLS(MachineFault, tag="reactor_public_without_tls"):
     """The Reactor has no certificate, and listens on an address of the internet."""
 
     headline = "the Reactor's tokens may cross the internet in plain text"
-    remedy = (
-        "Give the Reactor `tls_cert_file` and `tls_key_file`, and the beacons `wss://` URLs. If a "
-        "firewall admits only a private network, add this code to `ignore_warnings` instead."
+    step = (
+        "add `tls_cert_file` and `tls_key_file`, and give the beacons `wss://` URLs. If a firewall "
+        "admits only a private network, add this code to `ignore_warnings` instead"
     )
     service: Public[str]
     address: Public[str]
@@ -61,10 +57,6 @@ class ReactorPublicWithoutTLS(MachineFault, tag="reactor_public_without_tls"):
         "{service} listens on the public address {address} without TLS, so anybody on the way can "
         "read a token, and set off its rules"
     )
-    advice = (
-        "add tls_cert_file and tls_key_file, and give the beacons wss:// URLs. If a firewall "
-        "admits only a private network, add this code to ignore_warnings instead"
-    )
 
 
 class SenderOverShare(StatusWarning, tag="reactor_sender_over_share"):
@@ -72,14 +64,10 @@ class SenderOverShare(StatusWarning, tag="reactor_sender_over_share"):
     state."""
 
     headline = "the Reactor refuses the events of {host}"
-    remedy = (
-        "Quieten that host, or raise `state_limit`. If nobody needs the finished tasks, delete "
-        "them with `nefia queue remove --queue _reactor --state done`."
-    )
-    advice = (
-        "quieten the noisy host, or raise state_limit. If nobody needs the finished tasks, run "
-        "nefia queue remove --queue _reactor --state done, and likewise for the queues of your "
-        "enqueue actions"
+    step = (
+        "quieten the noisy host, or raise `state_limit`. If nobody needs the finished tasks, run "
+        "`nefia queue remove --queue _reactor --state done`, and likewise for the queues of your "
+        "`enqueue` actions"
     )
     scope = "cluster"
     host: Public[str]

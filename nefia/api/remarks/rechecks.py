@@ -15,25 +15,21 @@ class RecheckNoToken(_AboutPeople, tag="recheck_no_token"):
     """Some people have access, but no refresh token by which the provider could be asked."""
 
     headline = "the provider cannot be asked about some people"
-    remedy = (
-        "Have those people sign in to the portal again. If the warning stays, allow the portal "
-        "offline access at the provider."
+    step = (
+        "have those people sign in to the portal again. If the warning stays, allow the portal "
+        "offline access at the provider"
     )
     scope = "cluster"
     says = "the provider cannot be asked about {people}, for lack of a refresh token"
-    advice = (
-        "have them sign in again, and if this warning stays, allow the portal offline access at "
-        "the provider"
-    )
 
 
 class RecheckFailed(_AboutPeople, tag="recheck_failed"):
     """The provider gave no usable answer about some people, whose access stays for now."""
 
     headline = "the provider could not be asked about some people"
-    remedy = (
-        "See the provider's answers with `nefia portal rechecks`. Check that the leader reaches "
-        "the provider, and that the client's secret is valid."
+    step = (
+        "see the provider's answers with `nefia portal rechecks`. Check that the leader reaches "
+        "the provider, and that the client's secret is valid"
     )
     scope = "cluster"
     says = "the provider could not be asked about {people}, whose access stays for now: {error}"
@@ -45,18 +41,14 @@ class RecheckGrace(_AboutPeople, tag="recheck_grace"):
     successor may have been lost."""
 
     headline = "people are about to lose their access"
-    remedy = (
-        "See why with `nefia portal rechecks`, and repair the cause at the provider. Only if those "
-        "people should lose access, run `nefia portal confirm-losses`."
+    step = (
+        "see why with `nefia portal rechecks`, and repair the cause at the provider. Only if those "
+        "people should lose access, run `nefia portal confirm-losses`"
     )
     scope = "cluster"
     says = (
         "the provider's answers would take access from {people}. That may be a fault, so they keep "
         "their access for a grace period, and the first such period ends at {until}"
-    )
-    advice = (
-        "see why with nefia portal rechecks, and fix the cause. Only if those people should lose "
-        "access, run nefia portal confirm-losses"
     )
     until: Public[str]
     """When the first grace ends."""
@@ -66,16 +58,12 @@ class RecheckSignInDue(_AboutPeople, tag="recheck_sign_in_due"):
     """The provider cannot be asked about some people, who lose access unless they sign in."""
 
     headline = "people must sign in again to keep their access"
-    remedy = (
-        "Tell the people in `nefia portal rechecks` to sign in, or undo the change of the issuer, "
-        "the client or the tunnel's key."
+    step = (
+        "tell them to sign in, or undo the change of the issuer, the client or the tunnel's key; "
+        "`nefia portal rechecks` lists all of them"
     )
     scope = "cluster"
     says = "without a new sign-in to the portal, access ends for {people}, the first at {until}"
-    advice = (
-        "tell them, or undo the change of the issuer, the client or the tunnel's key; nefia portal "
-        "rechecks lists all of them"
-    )
     until: Public[str]
     """When the first of them has to have signed in."""
 
@@ -85,7 +73,7 @@ class RecheckLapsed(Notice, tag="recheck_lapsed"):
 
     headline = "some people have no access until they sign in again"
     says = "access has ended for {people}, until they sign in to the portal again"
-    remedy = "Tell the people in `nefia portal rechecks` to sign in to the portal."
+    step = "tell the people in `nefia portal rechecks` to sign in to the portal"
     people: str
     """The first of them, each with the person's id."""
     count: int
@@ -99,21 +87,19 @@ class PeopleLeftBehind(_AboutPeople, tag="people_left_behind"):
     """
 
     headline = "nobody new can sign in, since people are left at another issuer"
-    remedy = "Carry each suspension or restriction over with `nefia person move`."
+    step = "carry each suspension or restriction over with `nefia person move`"
     scope = "cluster"
     says = (
         "the suspension or restriction of {people} belongs to another issuer, so nobody new can "
         "sign in at the present issuer"
     )
-    advice = "carry it over with nefia person move"
 
 
 class RecheckOverdue(StatusWarning, tag="recheck_overdue"):
     """No round through all people has ended within `recheck`."""
 
-    remedy = "Check that the portal runs, and read what it logs. With many people, raise `recheck`."
+    step = "check that the portal runs, and read what it logs. With many people, raise `recheck`"
     scope = "cluster"
     says = "no recheck of all people has finished for {duration}"
-    advice = "see whether the portal runs and what it logs, or raise recheck"
     duration: Public[str]
     """The time since the last round, such as `1h5m`."""

@@ -12,10 +12,10 @@ class RoleVacant(Fault, tag="role_vacant"):
 
     says = "no reachable node has the role that {service} follows; {service} is on {leader}"
     headline = "no node has the role that {service} follows"
-    remedy = (
-        "Look at the program that assigns the role, such as the database's manager. If a machine "
+    step = (
+        "look at the program that assigns the role, such as the database's manager. If a machine "
         "has the role, check that nefia runs there. `nefia cluster members -o wide` shows what "
-        "each node's check has answered."
+        "each node's check has answered"
     )
     scope = "cluster"
     impact = Impact.OUTAGE
@@ -30,10 +30,10 @@ class RoleContested(Fault, tag="role_contested"):
 
     says = "several nodes have the role that {service} follows ({nodes}); {service} is on {leader}"
     headline = "several nodes have the role that {service} follows"
-    remedy = (
-        "Ask the program that assigns the role which node is right, since nefia cannot tell. Once "
+    step = (
+        "ask the program that assigns the role which node is right, since nefia cannot tell. Once "
         "you know, take the role from the others with that program. If only one has the role, "
-        "correct the check: each node must ask about itself, not through the virtual IP."
+        "correct the check: each node must ask about itself, not through the virtual IP"
     )
     scope = "cluster"
     impact = Impact.SUSPECTED_OUTAGE
@@ -49,9 +49,9 @@ class RoleNotFollowed(Fault, tag="role_not_followed"):
 
     says = "{holder} has the role that {service} follows, but {service} is still on {leader}"
     headline = "{service} has not followed its role to {holder}"
-    remedy = (
-        "Resume the node with the role if it is drained, repair it if it is not eligible to lead, "
-        "or give the role to another. `nefia cluster members -o wide` shows which applies."
+    step = (
+        "resume {holder} if it is drained, repair it if it is not eligible to lead, or give the "
+        "role to another node. `nefia cluster members -o wide` shows which applies"
     )
     scope = "cluster"
     impact = Impact.OUTAGE

@@ -8,11 +8,10 @@ class MemberNotStoring(StatusWarning, tag="member_not_storing"):
     """The member answers the leader, but has stopped storing the entries that it is sent."""
 
     says = "{node} cannot take over, because it stores no new entries of the log"
-    advice = "see the log of its daemon"
-    remedy = (
-        "Read the log of that member's daemon. If it refuses an entry, upgrade it to the newest "
+    step = (
+        "read the log of the daemon on {node}. If it refuses an entry, upgrade it to the newest "
         "version of nefia that any member runs. If it logs nothing, check the link between it and "
-        "the leader."
+        "the leader"
     )
     scope = "cluster"
     node: Public[str]
@@ -24,9 +23,8 @@ class MemberNotApplying(StatusWarning, tag="member_not_applying"):
     says = (
         "{node} cannot run the services, because it does not apply the committed entries of its log"
     )
-    advice = "see the log of its daemon"
     headline = "{node} cannot run the services"
-    remedy = "Read the log of that member's daemon, check its disk, and then restart the daemon."
+    step = "read the log of the daemon on {node}, check its disk, and then restart the daemon"
     scope = "cluster"
     follows_from = ("node_unfit",)
     explains = ("node_unfit",)

@@ -12,20 +12,15 @@ class StopFailed(Fault, tag="stop_failed"):
     """
 
     headline = "{service} did not stop cleanly"
-    remedy = (
-        "Read `nefia service logs SERVICE` for that node, and check the service's data. If it "
-        "needs more time, raise its unit's `TimeoutStopSec=`, its container's `stop_grace_period`, "
-        "or its `stop_timeout`."
+    step = (
+        "check its data, and read `nefia service logs {service:sh}`. If it needs more time, raise "
+        "its unit's `TimeoutStopSec=`, its container's `stop_grace_period`, or its `stop_timeout`"
     )
     lasts_seconds = 0.0
     service: Public[str]
     error: str
 
     says = "{service} did not stop cleanly here, and may have lost what it had not saved: {error}"
-    advice = (
-        "check its data, and read nefia service logs {service:sh}. If it needs more time, raise "
-        "its unit's TimeoutStopSec=, its container's stop_grace_period, or its stop_timeout"
-    )
 
     def has_lapsed(self, age_seconds: float) -> bool:
         return True
@@ -38,16 +33,12 @@ class UnitNotStopped(Fault, tag="unit_not_stopped"):
     """
 
     headline = "the stop of {unit} has failed"
-    remedy = (
-        "Find the cause in `journalctl -u UNIT` on that node, such as a process that keeps a "
+    step = (
+        "find the cause in `journalctl -u {unit:sh}` on that node, such as a process that keeps a "
         "volume busy, and end it. If you have undone the unit's work by hand, run `systemctl "
-        "reset-failed UNIT` there."
+        "reset-failed {unit:sh}`"
     )
     subject_fields = ("unit",)
     unit: Public[str]
 
     says = "what {unit} has set up may still be on this node, since its stop fails and is repeated"
-    advice = (
-        "find the cause in journalctl -u {unit:sh}, and end it. If you have undone its work by "
-        "hand, run systemctl reset-failed {unit:sh}"
-    )

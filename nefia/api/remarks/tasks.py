@@ -11,7 +11,6 @@ from nefia.api.remarks.remark import Notice
 class _TasksFailed(Notice):
     """The tasks of one queue that have failed. It is a notice, so that it blocks no restart."""
 
-    advice = "nefia queue show {task} prints its output"
     alerts = True
     scope = "cluster"
     is_replicated = True
@@ -39,19 +38,16 @@ class _TasksFailed(Notice):
     def _is_same_job(self, former: Self) -> bool:
         return self.host == former.host and not self.other_hosts
 
-    def first_step(self) -> str:
-        return f"Read its output with nefia queue show {self.task}."
-
 
 class TasksDead(_TasksFailed, tag="tasks_dead"):
     """A task has failed its last attempt, and no later task of its schedule, or with its payload,
     has succeeded. It is a notice, so that it blocks no rolling restart."""
 
     headline = "a task in the queue {queue} has failed its last attempt"
-    remedy = (
-        "Read the task's output with `nefia queue show ID`, and repair the cause. If its lease has "
+    step = (
+        "read its output with `nefia queue show {task}`, and repair the cause. If its lease has "
         "expired, check whether it has done its work all the same. Then run `nefia queue retry "
-        "ID`. If the task is no longer needed, run `nefia queue remove ID` instead."
+        "{task}`. If the task is no longer needed, run `nefia queue remove {task}` instead"
     )
     other_tasks: int = 0
     """How many other such tasks this queue has."""
@@ -76,10 +72,10 @@ class DeadTasksDropped(Notice, tag="dead_tasks_dropped"):
     tasks may take only an eighth of `state_limit`."""
 
     says = "dead tasks were deleted for lack of room, and their work is undone: {tasks} in all"
-    remedy = (
-        "Find the queue whose tasks keep dying with `nefia queue stats`, and repair the cause. "
+    step = (
+        "find the queue whose tasks keep dying with `nefia queue stats`, and repair the cause. "
         "Retry the dead tasks that are still needed. If the others are not, run `nefia queue "
-        "remove --state dead`, which also ends this notice."
+        "remove --state dead`, which also ends this notice"
     )
     alerts = True
     scope = "cluster"
@@ -97,9 +93,9 @@ class JobFailed(_TasksFailed, tag="job_failed"):
     all the same, because of the worker's `--retry-on` or `--ssh`."""
 
     headline = "the scheduled job {queue} has failed"
-    remedy = (
-        "Read the task's output with `nefia queue show ID`, and repair the cause. Then run "
-        "`nefia queue retry --failed ID`, or wait for the next period."
+    step = (
+        "read its output with `nefia queue show {task}`, and repair the cause. Then run `nefia "
+        "queue retry --failed {task}`, or wait for the next period"
     )
     exit_code: int
     """That of the task."""
@@ -114,10 +110,10 @@ class JobNotRun(Notice, tag="job_not_run"):
     """No worker has claimed the tasks of a scheduled job for ten minutes, or for three periods."""
 
     headline = "the scheduled job {queue} does not run"
-    remedy = (
-        "Check with `nefia service list` that its service runs. If a timer pushes its tasks, check "
+    step = (
+        "check with `nefia service list` that its service runs. If a timer pushes its tasks, check "
         "that the worker and the timer spell the queue alike. If the timer has filled a wrong "
-        "queue, delete those tasks with `nefia queue remove --queue NAME --state pending`."
+        "queue, delete those tasks with `nefia queue remove --queue {queue:sh} --state pending`"
     )
     alerts = True
     scope = "cluster"
@@ -150,10 +146,10 @@ class JobMissed(Notice, tag="job_missed"):
     hour after the last one."""
 
     headline = "the scheduled job {queue} has missed a run"
-    remedy = (
-        "See with `nefia service list` whether it runs again, and with `nefia cluster history` "
+    step = (
+        "see with `nefia service list` whether it runs again, and with `nefia cluster history` "
         "what has held it up. If its runs take longer than the time between them, widen its "
-        "`schedule`."
+        "`schedule`"
     )
     alerts = True
     scope = "cluster"
@@ -182,9 +178,9 @@ class ScheduleHeldUp(Notice, tag="schedule_held_up"):
 
     says = "the runs of the scheduled job {queue} cannot start: {reason}"
     headline = "the scheduled job {queue} cannot start"
-    remedy = (
-        "If the members disagree on the time, synchronize their clocks with NTP. Otherwise make "
-        "room in the state, or finish the upgrade."
+    step = (
+        "if the members disagree on the time, synchronize their clocks with NTP. Otherwise make "
+        "room in the state, or finish the upgrade"
     )
     alerts = True
     scope = "cluster"
@@ -202,11 +198,11 @@ class QueueNotServed(Notice, tag="queue_not_served"):
     command, does not count. It is a notice, so that it blocks no restart."""
 
     headline = "no worker serves the queue {queue}"
-    remedy = (
-        "Check with `nefia service list` that its worker runs, and that the worker and the "
+    step = (
+        "check with `nefia service list` that its worker runs, and that the worker and the "
         "producer spell the queue and the host alike. Restart a worker that hangs. If the state is "
         "full, make room, since claims wait for that. If the tasks are not needed, delete them "
-        "with `nefia queue remove --queue NAME --state pending`."
+        "with `nefia queue remove --queue {queue:sh} --state pending`"
     )
     alerts = True
     scope = "cluster"
@@ -233,10 +229,9 @@ class HostHeldUp(Notice, tag="host_held_up"):
     host, since they run in order. Other hosts go on."""
 
     headline = "a retry holds up a host in the queue {queue}"
-    advice = "nefia queue show {task} prints why it has failed"
-    remedy = (
-        "Read the error with `nefia queue show ID`, and repair the cause. If the command is no "
-        "longer needed, run `nefia queue cancel ID`, and the later ones run."
+    step = (
+        "read the error with `nefia queue show {task}`, and repair the cause. If the command is no "
+        "longer needed, run `nefia queue cancel {task}`, and the later ones run"
     )
     scope = "cluster"
     is_replicated = True

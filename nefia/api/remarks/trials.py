@@ -8,10 +8,9 @@ class VersionFailed(Fault, tag="version_failed"):
 
     headline = "version {version} of the configuration has failed, and stays in force"
     says = "version {version} has failed, and stays in force since {stays_because}: {error}"
-    advice = "correct it and run nefia config push, or run nefia config rollback"
-    remedy = (
-        "Correct the services, and run `nefia config push`. A push without a change tries the "
-        "same files again. If the earlier version can still work, run `nefia config rollback`."
+    step = (
+        "correct it and run `nefia config push`. A push without a change tries the same files "
+        "again. If the earlier version can still work, run `nefia config rollback`"
     )
     scope = "cluster"
     is_replicated = True
@@ -32,9 +31,9 @@ class VersionReverted(Notice, tag="version_reverted"):
 
     headline = "version {version} of the configuration has failed, and was rolled back"
     says = "version {version} has failed, so the files of version {to} are in force again: {error}"
-    remedy = (
-        "Correct the failed version, and push again. `nefia config diff` shows its changes, if you "
-        "give it both versions."
+    step = (
+        "correct the failed version, and push again. `nefia config diff {to} {version}` shows its "
+        "changes"
     )
     alerts = True
     scope = "cluster"

@@ -10,10 +10,9 @@ class NetworkNearlyFull(Notice, tag="tunnel_network_nearly_full"):
 
     alerts = True
     scope = "cluster"
-    remedy = (
-        "Let new devices have the addresses of removed ones, with "
-        "`nefia tunnel defaults --reuse-addresses-after 90d`. Or add a network to the `Address` in "
-        "the tunnel's file."
+    step = (
+        "let new devices have the addresses of removed ones, with `nefia tunnel defaults "
+        "--reuse-addresses-after 90d`. Or add a network to the `Address` in the tunnel's file"
     )
     says = "{service} is running out of addresses for new devices: {free} of {total} are free"
     service: Public[str]

@@ -40,9 +40,9 @@ class PeersNotSet(TunnelWarning, tag="tunnel_peers_not_set"):
     """`wg` or `ip` fails, so changes of the peers do not reach the hub."""
 
     says = "{service}: its peers cannot be set: {error}"
-    remedy = (
-        "Repair the cause on the leader. `nefia why` there names it. If a change of the "
-        "peers cannot wait, move the hub with `nefia cluster transfer-leader`."
+    step = (
+        "repair the cause on the leader. If a change of the peers cannot wait, move the hub with "
+        "`nefia cluster transfer-leader`"
     )
     error: str
 
@@ -51,11 +51,10 @@ class PeersLeftOut(TunnelListWarning, tag="tunnel_peers_left_out"):
     """The hub cannot serve some peers, or not at all of their addresses."""
 
     headline = "{service}: some peers are left out"
-    remedy = (
-        "Correct those peers. `nefia why` on the leader names the conflict of each. If a "
-        "peer is no longer in use, remove it instead."
+    step = (
+        "see `nefia tunnel list`, and correct those peers. If a peer is no longer in use, remove "
+        "it instead"
     )
-    advice = "see nefia tunnel list, and correct those peers"
     scope = "cluster"
 
     def fact(self) -> str:
@@ -66,9 +65,9 @@ class EndpointsUnresolved(TunnelListWarning, tag="tunnel_endpoints_unresolved"):
     """The host names of some peers cannot be resolved."""
 
     headline = "{service}: the endpoint of a peer cannot be resolved"
-    remedy = (
-        "Correct the host name in each of those peers' endpoints, or repair the leader's name "
-        "servers."
+    step = (
+        "correct the host name in each of those peers' endpoints, or repair the leader's name "
+        "servers"
     )
     scope = "cluster"
     first: list[str]
@@ -82,11 +81,10 @@ class RoutesMissing(TunnelListWarning, tag="tunnel_routes_missing"):
     """Some networks of peers cannot be routed into the tunnel."""
 
     headline = "{service}: a network cannot be routed into the tunnel"
-    remedy = (
-        "Look for another route to that network with `ip route` on the leader. If nothing needs "
-        "that route, remove it. Otherwise change the peer's networks."
+    step = (
+        "look for another route to that network with `ip route` on the leader. If nothing needs "
+        "that route, remove it. Otherwise change the peer's networks"
     )
-    advice = "look for another route to it"
 
     def fact(self) -> str:
         return self._says("{} cannot be routed into the tunnel")
@@ -96,8 +94,7 @@ class NatMissing(TunnelWarning, tag="tunnel_lacks_nat"):
     """The kernel cannot protect the hub's `source` from a masquerade rule."""
 
     says = "{service}: a masquerade rule would override the tunnel's source"
-    advice = "load the kernel module nft_nat"
-    remedy = "Load the kernel module nft_nat on each server."
+    step = "load the kernel module nft_nat on each server"
 
 
 class SourceMissing(TunnelWarning, tag="tunnel_source_missing"):
@@ -108,8 +105,7 @@ class SourceMissing(TunnelWarning, tag="tunnel_source_missing"):
         "{service}: its source has no IPv{ip_version} address, so idle clients that use "
         "IPv{ip_version} ({peers}) may not follow a failover"
     )
-    advice = "make source a list with a virtual IP of each version"
-    remedy = "Make the tunnel's `source` a list with a virtual IP of each IP version."
+    step = "make the tunnel's `source` a list with a virtual IP of each IP version"
     scope = "cluster"
     ip_version: int
     peers: Public[str]
@@ -120,16 +116,14 @@ class TunnelNeedsRestart(TunnelWarning, tag="tunnel_needs_restart"):
     """The tunnel's file has changes that a reload cannot apply."""
 
     says = "{service}: the changes in [Interface] need a restart"
-    advice = "when a short interruption is acceptable, run nefia service restart {service}"
-    remedy = "Run `nefia service restart SERVICE` when a short interruption is acceptable."
+    step = "when a short interruption is acceptable, run `nefia service restart {service}`"
 
 
 class PeersCorrected(Notice, tag="tunnel_peers_corrected"):
     """In the last hour, nefia has undone a change by wg that the tunnel's file did not have."""
 
     headline = "{service}: nefia has undone a change by wg"
-    advice = "to change peers, edit the tunnel's file or use nefia tunnel"
-    remedy = "To change peers, edit the tunnel's file or use `nefia tunnel`."
+    step = "to change peers, edit the tunnel's file or use `nefia tunnel`"
     service: Public[str]
     removed: str
     """The peers that nefia has taken out again, or ""."""
@@ -150,9 +144,9 @@ class EndpointsNotKept(TunnelWarning, tag="tunnel_endpoints_not_kept"):
 
     headline = "{service}: idle devices may have to reconnect after a failover"
     says = "{service}: idle devices may have to reconnect, since {problem}"
-    remedy = (
-        "Repair the cause on the leader. `nefia why` there names it. Until then, idle "
-        "devices may have to reconnect by themselves after a failover."
+    step = (
+        "repair the cause on the leader. Until then, idle devices may have to reconnect by "
+        "themselves after a failover"
     )
     scope = "cluster"
     problem: Public[str]
@@ -162,9 +156,9 @@ class TunnelsNearlyFull(TunnelWarning, tag="tunnels_nearly_full"):
     """The tunnels have used most of a limit on peers."""
 
     says = "{service}: the tunnels have {count} of at most {limit} {what}"
-    remedy = (
-        "Look for unused peers with `nefia tunnel list`. If a peer is no longer in use, remove it "
-        "with `nefia tunnel remove`."
+    step = (
+        "look for unused peers with `nefia tunnel list`. If a peer is no longer in use, remove it "
+        "with `nefia tunnel remove`"
     )
     scope = "cluster"
     count: int
@@ -178,7 +172,7 @@ class FileNamesLockedOut(Notice, tag="tunnel_file_names_locked_out"):
 
     headline = "a tunnel's file still names removed peers"
     says = "{file} still names {peers}: they are removed or expired, so no hub admits them"
-    remedy = "When convenient, take those peers out of the file, and run `nefia config push`."
+    step = "when convenient, take those peers out of the file, and run `nefia config push`"
     file: Public[str]
     peers: Public[str]
     """The first of their names, in words."""

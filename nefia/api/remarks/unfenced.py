@@ -1,11 +1,13 @@
 """The faults about work of a service that runs outside its fence."""
 
-import shlex
-
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import Fault, MachineFault
 
 IN_COMMAND_LINE = "in its command line"
+_OR_ELSE = (
+    "To restart a unit only where it runs, write `systemctl try-restart`. If two copies do no "
+    "harm, add this fault's code to `ignore_warnings`"
+)
 
 
 class ContainersNotFenced(Fault, tag="containers_not_fenced"):
@@ -15,9 +17,9 @@ class ContainersNotFenced(Fault, tag="containers_not_fenced"):
     """
 
     headline = "the containers of {service} are not fenced"
-    remedy = (
-        "Run the containers as `kind: compose`, which fences them. Add `accept_unfenced: true` "
-        "only if two copies at once do no harm. Look for leftovers with `docker ps` on each node."
+    step = (
+        "run them as `kind: compose`, or add `accept_unfenced: true` if two copies do no harm. "
+        "Look for leftovers with `docker ps` on each node"
     )
     service: Public[str]
     key: Public[str]
@@ -29,16 +31,15 @@ class ContainersNotFenced(Fault, tag="containers_not_fenced"):
         "{key} of {service} starts containers {place}. They are not fenced, so after a switchover "
         "or a failover they may run on two nodes"
     )
-    advice = "run them as kind: compose, or add accept_unfenced: true if two copies do no harm"
 
 
 class UnitNotFenced(Fault, tag="unit_not_fenced"):
     """A command, hook, check or `exec` starts a systemd unit, which nefia does not fence."""
 
     headline = "the unit that {service} starts is not fenced"
-    remedy = (
-        "List the unit as `kind: systemd`, which fences it. Add `accept_unfenced: true` only if it "
-        "ends by itself, or if two copies at once do no harm."
+    step = (
+        "list it as `kind: systemd`, or add `accept_unfenced: true` if it ends by itself or two "
+        "copies do no harm. To restart a unit only where it runs, write `systemctl try-restart`"
     )
     service: Public[str]
     key: Public[str]
@@ -50,19 +51,15 @@ class UnitNotFenced(Fault, tag="unit_not_fenced"):
         "{key} of {service} starts a systemd unit {place}. It is not fenced, so after a switchover "
         "or a failover it may run on two nodes"
     )
-    advice = (
-        "list it as kind: systemd, or add accept_unfenced: true if two copies do no harm. To "
-        "restart a unit only where it runs, write systemctl try-restart"
-    )
 
 
 class AddressNotRemoved(Fault, tag="address_not_removed"):
     """A hook adds an IP address, and has no `on_demote` that could remove it."""
 
     headline = "two nodes may hold the address that {service} adds"
-    remedy = (
-        "Use `kind: address`, which fences the address, or add an `on_demote` that undoes it. "
-        "Look for leftovers with `ip address` on each node."
+    step = (
+        "use `kind: address`, or add an `on_demote` that takes the address away. Look for "
+        "leftovers with `ip address` on each node"
     )
     service: Public[str]
     place: Public[str] = IN_COMMAND_LINE
@@ -72,21 +69,16 @@ class AddressNotRemoved(Fault, tag="address_not_removed"):
         "on_promote of {service} adds an IP address {place}. Nothing removes it, so after a "
         "switchover two nodes hold it"
     )
-    advice = "use kind: address, or add an on_demote that takes the address away"
 
 
 class ScriptLeavesFence(MachineFault, tag="script_leaves_fence"):
     """A command's script runs systemd-run, whose program nefia cannot stop."""
 
     says = "{service} runs systemd-run {place}, so that program may run on two nodes at once"
-    advice = (
-        "write a unit for it, and use kind: systemd. If it leaves nothing running, give the "
-        "service accept_unfenced: true"
-    )
     headline = "{service} may run on two nodes"
-    remedy = (
-        "Write a unit for that program, and use `kind: systemd`. If the command leaves nothing "
-        "running, give the service `accept_unfenced: true`."
+    step = (
+        "write a unit for it, and use `kind: systemd`. If it leaves nothing running, give the "
+        "service `accept_unfenced: true`"
     )
     service: Public[str]
     place: Public[str]
@@ -97,9 +89,9 @@ class UnitLeavesFence(MachineFault, tag="unit_leaves_fence"):
     """A unit in `services:` starts containers or another unit, which outlast the unit's cgroup."""
 
     headline = "{unit} may run on two nodes"
-    remedy = (
-        "Run containers as `kind: compose` or as a Quadlet, and let a unit run its program itself. "
-        "Add the code to `ignore_warnings` only if two copies at once do no harm."
+    step = (
+        "run containers as `kind: compose` or as a Quadlet, and list any other unit as a service "
+        f"of its own. {_OR_ELSE}"
     )
     subject_fields = ("unit", "key")
     unit: Public[str]
@@ -115,36 +107,23 @@ class UnitLeavesFence(MachineFault, tag="unit_leaves_fence"):
         "switchover or a failover it may run on two nodes"
     )
 
-    def advised(self) -> str:
+    def chosen_step(self) -> str:
         if self.key.startswith("Exec"):
-            cure = (
-                "run containers as kind: compose or as a Quadlet, and list any other unit as a "
-                "service of its own"
-            )
-        else:
-            cure = f"give the units in {self.key}= Type=oneshot, and let them leave nothing running"
-        return (
-            f"{cure}. To restart a unit only where it runs, write systemctl try-restart. If two "
-            "copies do no harm, add this fault's code to ignore_warnings"
-        )
+            return self.step
+        cure = "give the units in `{key}=` `Type=oneshot`, and let them leave nothing running"
+        return f"{cure}. {_OR_ELSE}"
 
 
 class CommandIsAlsoUnit(MachineFault, tag="command_is_also_unit"):
     """An enabled or running unit has the same program and arguments as a command."""
 
     headline = "{service} also runs as {unit}, on any node"
-    remedy = (
-        "Run `systemctl disable --now UNIT` on each node, or make the unit the service, with "
-        "`kind: systemd`."
+    step = (
+        "run `systemctl disable --now {unit:sh}` on each node, or make that unit the service, with "
+        "`kind: systemd`"
     )
     subject_fields = ("service", "unit")
     service: Public[str]
     unit: Public[str]
 
     says = "{unit} runs the same command as {service}, whether or not this node leads"
-
-    def advised(self) -> str:
-        return (
-            f"run systemctl disable --now {shlex.quote(self.unit)} on each node, or make that unit "
-            "the service, with kind: systemd"
-        )

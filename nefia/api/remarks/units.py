@@ -2,7 +2,6 @@
 
 import json
 import re
-import shlex
 
 from nefia.api.fields import Public
 from nefia.api.remarks.remark import MachineFault, Notice, StatusWarning
@@ -14,12 +13,11 @@ MAX_NAME_CHARACTERS = 32
 class UnitNotReloaded(StatusWarning, tag="unit_not_reloaded"):
     """A unit's `files` have changed, and its reload has failed."""
 
-    remedy = "Read `journalctl -u UNIT` on that node, correct the unit's files, and reload nefia."
+    step = "see `journalctl -u {unit:sh}` on that node, fix the files, and reload nefia"
     subject_fields = ("unit",)
     unit: Public[str]
 
     says = "{unit} may still use its old files, since its reload has failed"
-    advice = "see journalctl -u {unit:sh}, fix the files, and reload nefia"
 
 
 class UnitPartsUnlisted(MachineFault, tag="unit_parts_unlisted"):
@@ -29,9 +27,9 @@ class UnitPartsUnlisted(MachineFault, tag="unit_parts_unlisted"):
     """
 
     headline = "parts of {unit} can run on every node"
-    remedy = (
-        "Add each of the other units to `services:` with `kind: systemd`, before that unit or in "
-        "its place. If one is meant to run on every node, enable it."
+    step = (
+        "add to `services:`, before {unit} or in its place: `{entries}`. If one is meant to run on "
+        "every node, enable it instead"
     )
     scope = "cluster"
     subject_fields = ("unit",)
@@ -43,18 +41,24 @@ class UnitPartsUnlisted(MachineFault, tag="unit_parts_unlisted"):
 
     says = "{unit} leaves its work to {parts}, which can start on any node and fail unnoticed"
 
-    def advised(self) -> str:
-        keys = {part: self.data_keys.get(part, {}) for part in self.parts}
-        entries = ", ".join(_entry_of(part, its) for part, its in keys.items())
-        advice = f"add to services:, before {self.unit} or in its place: {entries}"
-        if undeclared := [part for part, its in keys.items() if not its]:
-            advice += (
-                f". Give {', '.join(undeclared)} the key data, shared_data or accept_local_data "
-                "too (docs/guides/data.md)"
+    @property
+    def entries(self) -> list[str]:
+        return [_entry_of(part, self.data_keys.get(part, {})) for part in self.parts]
+
+    @property
+    def undeclared(self) -> list[str]:
+        return [part for part in self.parts if not self.data_keys.get(part)]
+
+    def chosen_step(self) -> str:
+        step = self.step
+        if self.undeclared:
+            step += (
+                ". Give {undeclared} the key `data`, `shared_data` or `accept_local_data` too "
+                "(docs/guides/data.md)"
             )
-        if any(its.get("data") or its.get("shared_data") for its in keys.values()):
-            advice += ". Check those directories, and run nefia data accept where the data is"
-        return advice
+        if any(its.get("data") or its.get("shared_data") for its in self.data_keys.values()):
+            step += ". Check those directories, and run `nefia data accept` where the data is"
+        return step
 
 
 def _entry_of(unit: str, data_keys: dict[str, tuple[str, ...]]) -> str:
@@ -70,9 +74,9 @@ class UnitHasTimer(MachineFault, tag="unit_has_timer"):
     """A timer triggers a unit that stays active, so the job does not run on its schedule."""
 
     headline = "{unit} does not run on its timer's schedule"
-    remedy = (
-        "If the job needs its schedule, take the unit out of `services:`, and run it as a "
-        "scheduled job. If it does not, stop and disable the timer."
+    step = (
+        "to run a job on one machine only, take it out of `services:` and follow "
+        "docs/guides/scheduled-jobs.md. If it needs no schedule, stop and disable {units}"
     )
     scope = "cluster"
     subject_fields = ("unit",)
@@ -84,19 +88,16 @@ class UnitHasTimer(MachineFault, tag="unit_has_timer"):
         "{unit} does not run on the schedule of {units}, because nefia starts it once and keeps it "
         "active"
     )
-    advice = (
-        "to run a job on one machine only, take it out of services: and follow "
-        "docs/guides/scheduled-jobs.md. If it needs no schedule, stop and disable {units}"
-    )
 
 
 class UnitStartsTimer(MachineFault, tag="unit_starts_timer"):
     """Only a unit in `services:` starts a timer, and the unit's stop leaves that timer running."""
 
     headline = "the timers that {unit} starts can run on every node"
-    remedy = (
-        "Take the timer out of the unit's dependencies, and run its job as a scheduled job. If it "
-        "is meant to run on every node, enable it with `WantedBy=timers.target`."
+    step = (
+        "to run the job on one machine only, take the timer out of the unit's dependencies and "
+        "follow docs/guides/scheduled-jobs.md. To run it on every node, enable the timer with "
+        "`WantedBy=timers.target`"
     )
     scope = "cluster"
     subject_fields = ("unit",)
@@ -105,21 +106,13 @@ class UnitStartsTimer(MachineFault, tag="unit_starts_timer"):
     """The timers."""
 
     says = "{unit} starts {units} outside the fence, so after a switchover a job runs on two nodes"
-    advice = (
-        "to run the job on one machine only, take the timer out of the unit's dependencies and "
-        "follow docs/guides/scheduled-jobs.md. To run it on every node, enable the timer with "
-        "WantedBy=timers.target"
-    )
 
 
 class StrayUnitRuns(StatusWarning, tag="stray_unit_runs"):
     """A unit runs on this node without the lease, and systemd does not stop it."""
 
     headline = "{unit} may run on two nodes"
-    remedy = (
-        "If the unit still runs on that node, end it now with `systemctl kill UNIT`: it may run on "
-        "two nodes."
-    )
+    step = "if it still runs on that node, end it now with `systemctl kill {unit:sh}`"
     subject_fields = ("unit",)
     unit: Public[str]
     error: str
@@ -128,7 +121,6 @@ class StrayUnitRuns(StatusWarning, tag="stray_unit_runs"):
         "{unit} runs on this node although nefia has not started it here, so it may run on two "
         "nodes ({error})"
     )
-    advice = "if it still runs, end it now with systemctl kill {unit:sh}"
 
 
 class UnitFileChanged(Notice, tag="unit_file_changed"):
@@ -138,13 +130,9 @@ class UnitFileChanged(Notice, tag="unit_file_changed"):
     unit: Public[str]
 
     says = "the unit file of {unit} has changed, and systemd has not read it"
-    advice = (
-        "run systemctl daemon-reload on each node. When a short interruption is acceptable, run "
-        "systemctl restart {unit:sh} on the leader"
-    )
-    remedy = (
-        "Run `systemctl daemon-reload` on each node. When a short interruption is acceptable, run "
-        "`systemctl restart UNIT` on the leader."
+    step = (
+        "run `systemctl daemon-reload` on each node. When a short interruption is acceptable, run "
+        "`systemctl restart {unit:sh}` on the leader"
     )
 
 
@@ -158,11 +146,7 @@ class UnitStillGated(Notice, tag="unit_still_gated"):
     """The unit itself, or the enabled units that would start it."""
 
     says = "{unit} is no service any more, and cannot start on this node while it is enabled"
-    remedy = (
-        "If the unit is no longer needed, run `systemctl disable UNIT` on each node. To run it on "
-        "every node, follow docs/guides/systemd-units.md."
+    step = (
+        "if it is no longer needed, run `systemctl disable {enabled:sh}` on each node. To run it "
+        "on every node, follow docs/guides/systemd-units.md"
     )
-
-    def advised(self) -> str:
-        units = shlex.join(self.enabled)
-        return f"if it is no longer needed, run systemctl disable {units} on each node"

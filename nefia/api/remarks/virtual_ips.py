@@ -8,15 +8,14 @@ class AddressConflict(StatusWarning, tag="address_conflict"):
     """Another machine has claimed a virtual IP."""
 
     headline = "another machine claims the virtual IP {address}"
-    remedy = (
-        "Find the machine with that MAC address, and give it another address. Keep the virtual IP "
-        "out of every DHCP range."
+    step = (
+        "find that machine, and give it another address. Keep the virtual IP out of every DHCP "
+        "range"
     )
     subject_fields = ("address",)
     says = (
         "the machine with the MAC address {mac} on {interface} has claimed the virtual IP {address}"
     )
-    advice = "find that machine, and give it another address"
     address: Public[str]
     mac: Public[str]
     """The MAC address of the other machine."""
@@ -27,11 +26,10 @@ class StrayAddress(StatusWarning, tag="stray_address"):
     """This node had virtual IPs without running their service, and nefia has removed them."""
 
     headline = "something else adds the virtual IP {address}"
-    remedy = (
-        "Find out what adds the virtual IP on that node, such as keepalived or the network "
-        "configuration, and switch that off."
+    step = (
+        "find out what adds it, such as keepalived or the network configuration, and switch that "
+        "off"
     )
-    advice = "find out what adds it, such as keepalived or the network configuration"
     address: Public[str]
     """The first of `count` virtual IPs."""
     interface: Public[str]
@@ -50,9 +48,9 @@ class StrayAddressStays(StatusWarning, tag="stray_address_stays"):
 
     headline = "a stray virtual IP cannot be ruled out or removed"
     says = "{error}"
-    remedy = (
-        "Look for the virtual IP with `ip address` on that node. If it is there and the node does "
-        "not lead, remove it by hand."
+    step = (
+        "look for the virtual IP with `ip address` on that node. If it is there and the node does "
+        "not lead, remove it by hand"
     )
     error: Public[str]
 
@@ -61,22 +59,18 @@ class AddressRestored(StatusWarning, tag="address_restored"):
     """Something else has removed a virtual IP, and nefia has put it back."""
 
     headline = "something has removed the virtual IP {address}"
-    remedy = (
-        "Find out what removes the address, such as NetworkManager or a DHCP client. Restart each "
-        "hook that adds routes through it."
+    step = (
+        "find out what removes the address, such as NetworkManager or a DHCP client. A route that "
+        "a hook has added may be gone, so restart that hook"
     )
     subject_fields = ("address",)
     says = "something else removed the virtual IP {address}, and nefia put it back with its routes"
-    advice = "a route that a hook has added may be gone, so restart that hook"
     address: Public[str]
 
 
 class FlowsAtRisk(StatusWarning, tag="flows_at_risk"):
     """Connection tracking is not being replicated."""
 
-    remedy = (
-        "Check conntrackd on that node, and the interface that carries the flows. `nefia "
-        "why` there has the error."
-    )
+    step = "check conntrackd on that node, and the interface that carries the flows"
     says = "connections may not survive a failover, since {error}"
     error: str

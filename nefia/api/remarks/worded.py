@@ -2,6 +2,7 @@
 
 import shlex
 import string
+from collections.abc import Callable
 from typing import Annotated, ClassVar, TypeAlias
 
 import msgspec
@@ -13,10 +14,20 @@ Seconds: TypeAlias = Annotated[float, Meta(ge=0, le=1e9)]
 
 
 class _Formatter(string.Formatter):
-    """`{unit:sh}` quotes a value for a command that the reader may paste into a shell."""
-
     def format_field(self, value: object, format_spec: str) -> str:
-        return shlex.quote(str(value)) if format_spec == "sh" else format(value, format_spec)
+        items = value if isinstance(value, tuple | list) else [value]
+        if format_spec == "sh":
+            return shlex.join(map(str, items))
+        return ", ".join(format(each, format_spec) for each in items)
+
+
+def fill(template: str, value_of: Callable[[str], object]) -> str:
+    """Replace each `{name}` by its value. The items of a list are joined by commas.
+
+    `{unit:sh}` quotes a value for a command that the reader may paste into a shell.
+    """
+    names = (name for _, name, _, _ in _Formatter().parse(template) if name)
+    return _Formatter().vformat(template, (), {name: value_of(name) for name in names})
 
 
 class Worded(Struct, tag_field="code", tag=""):
@@ -27,7 +38,7 @@ class Worded(Struct, tag_field="code", tag=""):
     """
 
     says: ClassVar[str]
-    """A template with the fields in braces. The items of a list are joined by commas."""
+    """A template for `fill`, with the names of fields or properties in braces."""
 
     @classmethod
     def code(cls) -> str:
@@ -42,8 +53,4 @@ class Worded(Struct, tag_field="code", tag=""):
         return self.filled(self.says)
 
     def filled(self, template: str) -> str:
-        fields = msgspec.structs.asdict(self)
-        for name, value in fields.items():
-            if type(value) in (tuple, list):
-                fields[name] = ", ".join(map(str, value))
-        return _Formatter().vformat(template, (), fields)
+        return fill(template, lambda name: getattr(self, name))

@@ -8,9 +8,9 @@ class WorkerBehindShell(Notice, tag="worker_behind_shell"):
     """The main process of a unit with `finishes_jobs` is a shell, which dies of the stop signal."""
 
     headline = "a stop of {unit} can kill its jobs"
-    remedy = (
-        "Put `exec` before the worker's command in the unit's `ExecStart=`, or in the script that "
-        "it runs."
+    step = (
+        "put `exec` before the worker's command in the unit's `ExecStart=`, or in the script that "
+        "it runs"
     )
     subject_fields = ("unit",)
     unit: Public[str]
@@ -19,7 +19,6 @@ class WorkerBehindShell(Notice, tag="worker_behind_shell"):
         "{unit} runs its worker through a shell without exec, so a planned stop ends that shell, "
         "and systemd then signals the jobs too"
     )
-    advice = "put exec before the worker's command in ExecStart=, or in the script that it runs"
 
 
 class StateRestored(Cause, tag="state_restored"):

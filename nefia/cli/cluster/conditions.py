@@ -3,6 +3,7 @@
 import click
 
 from nefia.api.conditions import GetConditions
+from nefia.api.remarks import fact_of, remedy_of
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import reading_state
 from nefia.cli.output import line, note, show_data
@@ -21,12 +22,13 @@ def conditions(setup: Setup) -> None:
     if show_data(answer):
         return
     for each in answer.result.conditions:
-        line(f"{each.node_id or 'cluster'}: {each.level}: {each.message}")
+        line(f"{each.node_id or 'cluster'}: {each.level}: {fact_of(each)}")
         line(f"  code: {each.code}")
         line(f"  since: {each.since}")
         if each.is_gone:
             line("  now: over, but it stays listed for a while in case it returns")
-        if each.remedy:
-            line(f"  what to do: {each.remedy}")
+        # A daemon of 0.10.0 sends only the general remedy.
+        if remedy := remedy_of(each) or each.remedy:
+            line(f"  what to do: {remedy}")
     if not answer.result.conditions:
         note("No lasting fault or warning is recorded.")

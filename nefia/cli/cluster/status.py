@@ -35,6 +35,7 @@ from nefia.cli.output import (
 from nefia.cli.silence import telling_of_silence
 from nefia.diagnosis.brief import POINTER, brief, has_news
 from nefia.diagnosis.verdict import Verdict, ask_verdict
+from nefia.diagnosis.why import STEP, statement
 
 STATUS_LABEL_WIDTH = 12
 MEMBER_WIDTHS = (8, 17, 10)
@@ -103,20 +104,22 @@ def status(setup: Setup, check: bool) -> int:
 
 def _show_rest(verdict: Verdict, node: Status, failing: list[Condition]) -> None:
     """For --check, print all that does not fail it. A monitor may keep only this output."""
-    for each in verdict.conditions:
-        if each not in failing:
-            _remark(each.level, _described(each))
+    for condition in verdict.conditions:
+        if condition not in failing:
+            _remark(condition.level, _described(condition))
     if not verdict.is_ok:  # A monitor must not hear of every switchover.
         _remark("verdict", f"{verdict.summary} {POINTER}")
     if node.hint:
         _remark("hint", node.hint)
-    elif verdict.next_step:
-        note(verdict.next_step)
+    for each in verdict.explanation:
+        is_hint = node.hint and each.text == verdict.next_step
+        if each.level == STEP and not is_hint:
+            note(each.text)
 
 
 def _described(condition: Condition) -> str:
     source = "" if condition.is_seen_here else f"recorded {condition.where_and_when}: "
-    return with_code(source + condition.message, condition.code)
+    return with_code(source + statement(condition), condition.code)
 
 
 @click.command(cls=NefiaCommand)

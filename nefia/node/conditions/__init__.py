@@ -4,8 +4,8 @@ Suppose that the disk of node-2 is nearly full. This is the way from there to an
 
 1. A part of node-2's daemon yields `LowDisk(...)`, from a function that it has given to
    `node.conditions.add_source`. That is a `Remark`: a class in `api.remarks`, which declares the
-   code, the fields, the sentence and the remedy.
-2. `sources` turns it into a `Coded`: the code, the sentence and plain data. Only this form is sent
+   code, the fields, the fact and the step.
+2. `sources` turns it into a `Coded`: the code, the message and plain data. Only this form is sent
    and stored, since the reader may run a version that lacks the class. Its node shows it at
    once.
 3. `reports` notes that it is about node-2, times it, and tells the leader. It is now a

@@ -6,53 +6,31 @@ their health reports.
 """
 
 from collections.abc import Iterable
+from typing import Any, cast
 
-from msgspec.structs import astuple
+from msgspec.structs import asdict
 
 from nefia.api import history as events
-from nefia.api.history import OwnEvent
-from nefia.api.remarks import Coded, daemon, faults, fencing, kind_of, node
+from nefia.api.history import HAPPENINGS, OwnEvent
+from nefia.api.remarks import Coded, declaration_of, faults
 from nefia.node.placement.member_health import MAX_REASON_CHARACTERS
 from nefia.state.cluster.events import encode_detail
 
-_REPORTED = (
-    events.DiskLow,
-    events.MemoryLow,
-    events.CertificateExpiring,
-    events.LogWasCorrupted,
-    events.EntriesLost,
-    events.FencingFailed,
-)
-"""The events that a member reports about itself."""
-
 
 def beginning_of(condition: Coded, node_id: str) -> OwnEvent | None:
-    """Return the event for the beginning of a condition. `member_faults` has two more."""
-    kind = kind_of(condition.code)
-    match kind and condition.read(kind):
-        case node.LowDisk(free_bytes, size_bytes):
-            # Rounded, since each change of a health report is sent to all members.
-            return events.DiskLow(round(free_bytes, -7), size_bytes)
-        case node.TooLittleMemory(cause=cause):
-            return events.MemoryLow(cause)
-        case node.StateNearlyFull() as full:
-            return events.StateFull(*astuple(full))
-        case node.LogWasRepaired():
-            return events.LogWasCorrupted()
-        case node.LostEntries():
-            return events.EntriesLost(node_id)
-        case fencing.FencingFailed():
-            return events.FencingFailed(node_id)
-        case (
-            daemon.CertificateExpiring()
-            | daemon.CertificateExpired()
-            | daemon.CertificateNotYetValid()
-            | daemon.CertificateProvisional()
-            | daemon.CaExpiring()
-            | daemon.CaExpired()
-        ):
-            return events.CertificateExpiring(_printable(condition.message))
-    return None
+    """Return the `event` that the condition declares. `member_faults` makes two more."""
+    kind = declaration_of(condition)
+    remark = condition.read(kind) if kind.event else None
+    if remark is None:
+        return None
+    said = condition.message if len(condition.message) <= MAX_REASON_CHARACTERS else remark.fact()
+    values: dict[str, Any] = asdict(remark)
+    values |= {"node": node_id, "warning": _printable(said)}
+    if "free_bytes" in values:
+        # Rounded, since each change of a health report is sent to all members.
+        values["free_bytes"] = round(values["free_bytes"], -7)
+    event = HAPPENINGS[kind.event]
+    return cast(OwnEvent, event(**{name: values[name] for name in event.__struct_fields__}))
 
 
 def end_of(condition: Coded, node_id: str) -> OwnEvent | None:
@@ -65,11 +43,10 @@ def end_of(condition: Coded, node_id: str) -> OwnEvent | None:
 
 
 def problems_of(own: Iterable[OwnEvent | None], level: int) -> dict[str, str]:
-    """Return the `problems` of a health report."""
+    """Return the `problems` of a health report, from the events that are about the member."""
     return {
         what.kind(): _printable(encode_detail(what, level, MAX_REASON_CHARACTERS))
-        for what in own
-        if isinstance(what, _REPORTED)
+        for what in filter(None, own)
     }
 
 

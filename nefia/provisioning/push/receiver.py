@@ -135,7 +135,7 @@ class Receiver:
         return f"it lacks version {wanted.number} of the pushed configuration{problem}"
 
     def why_not_installed(self) -> str:
-        refused = "; ".join(map(str, self._statements.warnings()))
+        refused = "; ".join(each.fact() for each in self._statements.warnings())
         return self.problem or refused or "it has not caught up yet"
 
     def versions(self) -> ConfigVersions | None:

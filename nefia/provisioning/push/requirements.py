@@ -102,7 +102,7 @@ def require_accepted(node: Node, places: Mapping[str, Sequence[Place]], local: L
     """Raise Conflict if a service would have to wait for `nefia data accept`."""
     for name, left in left_behind(node.machine.service_lease, layout_of(places), local).items():
         fault = DataLeft(name, *min(left.items()))
-        hint = f"{fault.advised()}. To undo only its code, edit its files and push them"
+        hint = f"{fault.plain_remedy()} To undo only its code, edit its files and push them"
         raise Conflict(fault.fact(), hint=hint)
     holders = {}
     for place in (each for its in places.values() for each in its):

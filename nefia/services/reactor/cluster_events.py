@@ -12,7 +12,7 @@ import structlog
 import trio
 
 from nefia.api import history
-from nefia.api.remarks import Coded, StatusWarning, kind_of
+from nefia.api.remarks import Coded, StatusWarning, kind_of, remedy_of
 from nefia.api.remarks.causes import FirstLeader
 from nefia.api.remarks.faults import LogInRepair, MemberUnreachable, NodeUnfit, ServiceDown
 from nefia.base.clock import LogThrottle, NodeClock, sleep
@@ -92,7 +92,7 @@ def event_of(line: Event, cluster_id: str) -> HostEvent:
         case history.ConditionChange(condition=condition, subject=subject):
             kind = kind_of(condition.code) or StatusWarning
             data |= {"condition": condition.code, "subject": " ".join(subject)}
-            data["remedy"] = kind.remedy
+            data["remedy"] = remedy_of(condition)
             severity = "error" if kind.impact.is_outage else severity
     event_id = f"{cluster_id}-{line.term}-{line.number}"
     return HostEvent(event_id, OWN_TYPE_PREFIX + name, line.node_id or "cluster", severity, data)

@@ -167,7 +167,7 @@ async def test_the_warning_of_another_member_is_in_the_verdict_and_the_condition
     assert not shown["verdict"]["is_ok"]
     for conditions in (shown["verdict"]["conditions"], listed["conditions"]):
         [condition] = [each for each in conditions if each["code"] == "low_disk"]
-        assert (condition["node_id"], condition["remedy"]) == ("node-2", WARNING.remedy)
+        assert (condition["node_id"], condition["remedy"]) == ("node-2", WARNING.remedy())
         assert condition["untrusted"]["message"] == str(WARNING)
 
 

@@ -38,7 +38,7 @@ async def test_the_notice_follows_the_peers() -> None:
         leader.add(name)
         directory = leader.directory
         await count.update(directory.hub, directory.file.hooks, directory.registry, 0)
-        said += [str(each) for each in count.notices() if each.alerts]
+        said += [each.fact() for each in count.notices() if each.alerts]
     assert said == ["wg0 is running out of addresses for new devices: 0 of 6 are free"]
 
 
