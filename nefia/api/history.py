@@ -701,6 +701,13 @@ class LifetimeShortened(Happening, tag="lifetime_shortened"):
     """The number of devices that have got an earlier expiry."""
 
 
+class ExpiriesBroughtForward(Happening, tag="expiries_brought_forward"):
+    group = "tunnel"
+    says = "cluster time has stood still for {outage}, and the VPN's expiries keep their dates"
+    outage: str
+    """How long, by the clocks of a majority, such as `2d`."""
+
+
 class AccessAllowed(Happening, tag="access_allowed"):
     group = "tunnel"
     says = "the group {peer_group} of {service} may reach {rules}"

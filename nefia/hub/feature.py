@@ -53,6 +53,7 @@ from nefia.hub.gateway.uplinks import Uplinks
 from nefia.hub.hubs import Hubs, tunnels_of
 from nefia.hub.link.foreign_links import ForeignLinks
 from nefia.hub.peers.replicated_state import ReplicaTunnelStore
+from nefia.hub.people.timekeeper import keep_dates
 from nefia.hub.service import Tunnel
 from nefia.hub.standby import WORKING_KEYS, send_working_keys, stay_prepared, take_working_keys
 from nefia.hub.tunnel_changes import TunnelChanges
@@ -72,6 +73,7 @@ def owners(context: Context) -> list[object]:
     grants, lookup = GrantActions(hubs), PeerLookup(hubs)
     gate = Gate(hubs, grants)
     rechecks = Rechecks(gate)
+    context.node.leader_tasks.append(partial(keep_dates, hubs))
     return [
         PeerAdmin(hubs),
         PeerImport(hubs),

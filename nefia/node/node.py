@@ -396,9 +396,9 @@ class Node:
         self.conditions.add_source(partial(overdue_commands, self.replica, self._clock))
         self.conditions.add_source(partial(unserved_queues, self.replica, self._clock))
         self.conditions.add_source(ScheduledJobs(self.replica, self._clock).notices)
-        self._agreed_time = AgreedTime(self._raft, health, self._clock, _utc_ms)
+        self.agreed_time = AgreedTime(self._raft, health, self._clock, _utc_ms)
         self.scheduler = Scheduler(
-            self.replica, self._clock, self._agreed_time.now, lambda: self.services
+            self.replica, self._clock, self.agreed_time.now, lambda: self.services
         )
         self.conditions.add_source(self.scheduler.notices)
         crash_loops = CrashLoops(self.replica, self._clock, lambda: self.placement.records.existing)
@@ -783,7 +783,7 @@ class Node:
     def on_peer_refreshed(self, welcome: Welcome, round_trip_seconds: float) -> None:
         self._clock_skew.check(welcome, utc_ms=_utc_ms(), round_trip_seconds=round_trip_seconds)
         self.clock_judge.report()
-        self._agreed_time.note(welcome)
+        self.agreed_time.note(welcome)
 
     def on_first_attempt(self, peer: str) -> None:
         if self._mesh.met(peer) is None:

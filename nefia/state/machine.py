@@ -97,6 +97,7 @@ from nefia.state.tables import DIGEST_BYTES, DIGEST_MODULUS, hash_sum
 from nefia.state.tunnels import holders
 from nefia.state.tunnels.approvals import Approvals
 from nefia.state.tunnels.connection_log import room_bytes
+from nefia.state.tunnels.calendar import tell_time
 from nefia.state.tunnels.dns import set_dns
 from nefia.state.tunnels.moves import move_person
 from nefia.state.tunnels.passkeys import Passkeys
@@ -321,6 +322,7 @@ class Machine:
             commands.StartLifetimes: approvals.start_lifetimes,
             commands.ShortenLifetimes: approvals.shorten_lifetimes,
             commands.RecordLifetime: approvals.record_lifetime,
+            commands.TellTime: partial(tell_time, tunnels),
             commands.MovePerson: lambda command, now: move_person(tunnels, command, now),
         }
 
@@ -638,7 +640,8 @@ class Machine:
         kept = postponed(self.tunnels, now - self.time_ms)
         if end.vpn == "keep":
             return kept
-        return filled(kept, postponed(Tunnels(new.tunnel_records()), now - new.begin.time_ms))
+        saved = postponed(Tunnels(new.tunnel_records()), now - new.begin.time_ms)
+        return filled(kept, saved, now)
 
     def _record_event(self, command: commands.RecordEvent, now: int) -> Outcome:
         return self._history.record(self.applied_index, now, command)

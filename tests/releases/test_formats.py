@@ -29,7 +29,7 @@ RELEASED_FORMATS = {
     **dict.fromkeys(("unused_names", "tunnel_dns", "device_lifetime"), 7),
     "key_value": 8,
     "slot": 9,
-    **dict.fromkeys(("task_retention", "spent_key", "trial", "schedule"), 11),
+    **dict.fromkeys(("task_retention", "spent_key", "trial", "schedule", "calendar"), 11),
     **dict.fromkeys(("success_block", "redone_task", "host_order", "task_place"), 11),
 }
 

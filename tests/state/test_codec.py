@@ -225,6 +225,7 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.BeginSchedule("backup", "30 4 * * * UTC", 1_790_000_000),
     c.PushRun("backup", "30 4 * * * UTC", 1_790_000_000, 1_790_051_400, 2, True, 60_000, 3),
     c.EndSchedule("backup"),
+    c.TellTime(1_790_000_000_000, True),
 )
 
 CHANGE_EXAMPLES = tuple(Change(1_234_567, "r-1", command) for command in COMMAND_EXAMPLES)

@@ -58,6 +58,7 @@ GOOD: list[Command] = [
     commands.BeginSchedule("backup", "30 4 * * * UTC", 1),
     commands.PushRun("backup", "30 4 * * * UTC", 1, 60, 0, True, 60_000, 3),
     commands.EndSchedule("backup"),
+    commands.TellTime(1),
     commands.PushBeaconEvent((commands.NewTask(b"1", key="k"),), "\N{GRINNING FACE}" * 255),
     commands.PushClusterEvent((commands.NewTask(b"1", key="k"),)),
     commands.AckAction("1", 1, b"null"),

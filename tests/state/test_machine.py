@@ -128,6 +128,7 @@ def test_kinds_name_the_classes_of_records() -> None:
     driver.do(commands.PutStatement("ca", 1, 0, b"", b""))
     driver.do(commands.BeginTrial(1, 0, b"", b""))
     driver.do(commands.BeginSchedule("backup", "30 4 * * * UTC", 1))
+    driver.do(commands.TellTime(1))
     driver.do(commands.SetKeyDisabled("A" * 43 + "=", True))
     driver.do(commands.AddTunnelPeerV4("wg0", "laptop", "A" * 43 + "=", owner="Anna"))
     driver.do(commands.SetTunnelDefaults("wg0", lifetime_ms=1))
@@ -281,6 +282,8 @@ STRANGE: list[Command] = [
     commands.BeginSchedule(NO_TEXT, NO_TEXT, HUGE),
     commands.PushRun(NO_TEXT, NO_TEXT, HUGE, -HUGE, HUGE, True, HUGE, -HUGE),
     commands.EndSchedule(NO_TEXT),
+    commands.TellTime(HUGE, True),
+    commands.TellTime(-HUGE),
     commands.BeginRestore(NO_TEXT, HUGE, HUGE, HUGE, -HUGE, HUGE),
     commands.RestorePart(NO_TEXT, 0, b"\xc1", b""),
     commands.EndRestore(NO_TEXT, HUGE, HUGE),

@@ -9,6 +9,8 @@ from nefia.state.records import (
     ApplicationOutcome,
     ApplicationPart,
     ApplicationState,
+    Calendar,
+    CalendarPhase,
     ClaimMapping,
     ClientSettings,
     Counters,
@@ -212,4 +214,5 @@ RECORDS: tuple[Record, ...] = (
     Detached(4, "run:boot", 60_000, 70_000, is_cancelled=True),
     Trial(3, ("web",), "failed", FALLBACK, "a secret", True, ("web",), "exit code 1", 2, ("web",)),
     Schedule("backup", "30 4 * * * UTC", 1_790_000_000, 1_789_990_000, 2, 60_000),
+    Calendar(70_000, 1_790_000_000_000, CalendarPhase.SETTLING, 90_000, (1, 86_400_000)),
 )

@@ -27,6 +27,11 @@ class ClusterClock:
         self._term = 0
         """The term of the leader whose heartbeat set the anchor."""
 
+    @property
+    def has_heard_leader(self) -> bool:
+        """If not, the clock has begun at the time of the stored state, and may have stood still."""
+        return self._term > 0
+
     def read(self, now: float) -> int:
         assert now >= self._anchor, (now, self._anchor)
         return self._anchor_ms + int((now - self._anchor) * 1000)

@@ -15,6 +15,7 @@ change. A batch decodes in a tenth of the time that hooks in Python would take.
 from typing import TYPE_CHECKING, TypeAlias, Union
 
 from nefia.state.commands.approvals import *  # noqa: F403
+from nefia.state.commands.calendar import *  # noqa: F403
 from nefia.state.commands.cluster import *  # noqa: F403
 from nefia.state.commands.command import Command as Command
 from nefia.state.commands.command import CommandPart

@@ -11,6 +11,7 @@ contributing/code.md says how to add a record or a field.
 
 from nefia.state.records.access_policy import *  # noqa: F403
 from nefia.state.records.approvals import *  # noqa: F403
+from nefia.state.records.calendar import *  # noqa: F403
 from nefia.state.records.cluster import *  # noqa: F403
 from nefia.state.records.connection_log import *  # noqa: F403
 from nefia.state.records.dns import *  # noqa: F403

@@ -293,6 +293,12 @@ class Tunnels:
             return
         self.put(renewed)
 
+    def shorten(self, peer: TunnelPeer, expires_ms: int) -> None:
+        """Give a peer an earlier expiry. Unlike `put`, this is quick enough for all at once."""
+        self._expiries.remove(peer.expires_ms)
+        self._expiries.add(expires_ms)
+        self.table.store(replace(peer, expires_ms=expires_ms))
+
     def rotate(self, command: RotateTunnelKey, now: int) -> Outcome:
         try:
             command.check()

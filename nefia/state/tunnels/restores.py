@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from nefia.state.limits import MAX_TIME_MS
 from nefia.state.records import (
     KINDS,
+    Calendar,
     Grant,
     LoggedConnection,
     Passkey,
@@ -22,6 +23,7 @@ from nefia.state.records import (
     UncheckedPerson,
     UnusedNames,
 )
+from nefia.state.tunnels.calendar import after_outage, calendar_of
 from nefia.state.tunnels.moves import merged
 from nefia.state.tunnels.peers import Tunnels
 
@@ -34,14 +36,15 @@ INSTANTS: dict[type[TunnelRecord], tuple[str, ...]] = {
     Passkey: ("created_ms", "used_ms"),
     UncheckedPerson: ("since_ms",),
     LoggedConnection: ("began_ms", "seen_ms"),
+    Calendar: ("time_ms", "steady_from_ms", "before_outage_ms"),
 }
-"""The fields that hold a cluster time. In each, 0 means that there is none."""
+"""The fields that hold a cluster time, or several. In each, 0 means that there is none."""
 
 
 _SETTINGS = TunnelAccess, UnusedNames, TunnelDefaults, TunnelDns
 
 
-def filled(present: Tunnels, saved: Tunnels) -> Tunnels:
+def filled(present: Tunnels, saved: Tunnels, now: int) -> Tunnels:
     """Return the VPN of a new cluster that takes the devices of `saved`.
 
     No device may get more than it had. So it brings its tunnel's rules and settings along, and the
@@ -61,6 +64,9 @@ def filled(present: Tunnels, saved: Tunnels) -> Tunnels:
                 by_place[kind, key] = record
     for service in (*saved.access.table.records, *present.access.table.records):
         by_place.pop((UnusedNames, service), None)  # Only a tunnel without rules has these.
+    if calendar := calendar_of(saved):
+        # For the saved expiries, the time since the snapshot has been an outage.
+        by_place[Calendar, ()] = after_outage(calendar, saved, now)
     return Tunnels(by_place.values())
 
 
@@ -77,8 +83,11 @@ def postponed(present: Tunnels, jump_ms: int) -> Tunnels:
 
 
 def _later(record: TunnelRecord, jump_ms: int) -> TunnelRecord:
+    def later(instant_ms: int) -> int:
+        return min(instant_ms + jump_ms, MAX_TIME_MS) if instant_ms else 0
+
     moved = {}
     for name in INSTANTS.get(type(record), ()):
-        if instant_ms := getattr(record, name):
-            moved[name] = min(instant_ms + jump_ms, MAX_TIME_MS)
+        value = getattr(record, name)
+        moved[name] = tuple(map(later, value)) if isinstance(value, tuple) else later(value)
     return replace(record, **moved)

@@ -5,6 +5,7 @@ import trio
 
 from nefia.hub.actions import peer_admin, peer_import
 from nefia.hub.hubs import Hubs
+from nefia.hub.people import timekeeper
 from nefia.node.node import Node
 from tests.hub.actions.office import Office
 from tests.node.conftest import _few_logs  # noqa: F401
@@ -33,6 +34,8 @@ async def unformed(nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> Of
     for module in (peer_admin, peer_import):
         monkeypatch.setattr(module, "protected_networks", lambda *_: {})
     monkeypatch.setattr(Node, "wall_offset_ms", lambda _: 1_790_000_000_000)
+    # The real clock would fall behind the simulated one, and the leader would keep saying so.
+    monkeypatch.setattr(timekeeper, "_agreed_ms", lambda _: 0)
     return office
 
 
