@@ -24,7 +24,7 @@ async def assign_many(visit: Visit) -> Response:
 async def _take(visit: Visit, *, assigns: bool) -> Response:
     """Show the preview. With `assigns`, assign the list instead, if the preview still holds."""
     try:
-        listed = assignment_list.read(visit.form["list"])
+        listed, ignored = assignment_list.read(visit.form["list"])
     except InvalidArgument as error:
         raise words.Invalid("list", error.message) from None
     # The first dry run finds the machines, and the second has the options for them.
@@ -56,6 +56,7 @@ async def _take(visit: Visit, *, assigns: bool) -> Response:
     return visit.page(
         "assignments",
         preview=preview,
+        ignored=ignored,
         leavers=leavers,
         in_use=in_use,
         digest=gains.digest_of(preview.regroupings),

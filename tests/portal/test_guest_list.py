@@ -8,8 +8,9 @@ from random import Random
 import pytest
 from attrs import evolve
 
+from nefia.base.spreadsheets import SEPARATORS
 from nefia.portal.downloads import offer_table
-from nefia.portal.guest_list import MAX_GUESTS, SEPARATORS, Guest, GuestList, LeftOut, read
+from nefia.portal.guest_list import MAX_GUESTS, Guest, GuestList, LeftOut, read
 from nefia.portal.words import Invalid
 from nefia.state.tunnels import validation
 

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from nefia.api.hub import assignments as api
 from nefia.base.errors import Conflict, NefiaError
 from nefia.base.spreadsheets import read_list
-from nefia.base.text import listed
+from nefia.base.text import listed, printable
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.hub.regrouping import (
     AS_IF_DONE,
@@ -48,13 +48,16 @@ def assign_many(
 ) -> None:
     """Give up to 10,000 peers to people, and add the people who are missing.
 
-    Each line of FILE has a device and a person, with a comma, a semicolon or a tab between them.
+    FILE is a spreadsheet's CSV with the headings Device and Person, in any order and beside other
+    columns. Without a header, each line has a device and then a person.
     A line without a person is skipped. If any other cannot be assigned, nothing changes.
     The options apply to each device that changes hands, as in nefia person assign.
 
     Each 200 lines are one change. If a longer list is interrupted, run the command again.
     """
-    listed_rows = assignment_list.read(read_list(file), MAX_ROWS)
+    listed_rows, ignored = assignment_list.read(read_list(file), MAX_ROWS)
+    if ignored:
+        note(f"These titles and columns are ignored: {listed([*map(printable, ignored)])}.")
     rows = tuple(replace(each, **options) for each in listed_rows)
     answer = _preview(setup, rows, service)
     wrong = [each for each in answer.results if each.problem]

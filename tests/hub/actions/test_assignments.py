@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from nefia.api.hub.assignments import Suggestion
+from nefia.api.hub.assignments import Assignment, Suggestion
 from nefia.base.errors import Conflict, InvalidArgument
 from nefia.config.tunnel import assignment_list
 from tests.hub.actions.office import new_key, refused, restrict, split_person, states
@@ -118,8 +118,23 @@ async def test_an_invitation_warns_if_it_gives_more_than_the_other_devices_have(
     "text", ["\ufeffdevice;PERSON\r\na;Roe, Zoe;\r\nb;", "a\tRoe,  Zoe\n\n", '"a", "Roe, Zoe"']
 )
 def test_a_list_is_read_as_spreadsheets_write_it(text):
-    [row] = assignment_list.read(text)
+    [row] = assignment_list.read(text).rows
     assert (row.device, row.person) == ("a", "Roe, Zoe")
+
+
+@pytest.mark.parametrize(
+    ("text", "person", "ignored"),
+    [
+        ("Person,Device\nZoe Roe,a", "Zoe Roe", []),
+        ('No.;Owner;Note;Device name\n1;Zoe Roe;"old,\nslow";a\n2;;;b', "Zoe Roe", ["No.", "Note"]),
+        ("Laptops, May\n\nDevice\tUser\na\tZoe Roe\nDevice\tUser", "Zoe Roe", ["Laptops, May"]),
+        ("Name,Surname,Device,Email\nZoe,Roe,a,z@b.test", "Zoe Roe", ["Email"]),
+        ("Device,Name,Person\na,ThinkPad,Zoe Roe", "Zoe Roe", ["Name"]),
+        ("E-Mail|Hostname\nz@b.test|a", "z@b.test", []),
+    ],
+)
+def test_a_header_says_what_each_column_is(text, person, ignored):
+    assert assignment_list.read(text) == ((Assignment("a", person),), ignored)
 
 
 @pytest.mark.parametrize(
@@ -129,6 +144,10 @@ def test_a_list_is_read_as_spreadsheets_write_it(text):
         ("a,Zoe\nb,Roe, Zoe", "Line 2 has more than two cells"),
         ('a,"Zoe\nb,Tom', "Line 1 has a misplaced quote"),
         ("a,Zoe\nb;Roe, Zoe", "Line 2 .* the same separator"),
+        ("Asset,Holder,Room\na,Zoe,1", "Line 1 .* the headings Device and Person"),
+        ("Device,Person\nb,Roe, Zoe", "Line 2 has more cells than the header"),
+        ("Device,Person\na,Zoe\nb;Tom", "Line 3 .* the same separator"),
+        ("Device,Owner,User\na,Zoe,Tom", "Line 1 has two headings"),
         (",Zoe", "no device"),
         ("a,Z\0oe", "hidden character"),
         ("Device,Person\na,", "gives 0"),
@@ -143,12 +162,12 @@ def test_a_list_that_would_need_a_guess_is_refused(text, cause):
 def test_a_written_list_is_read_back():
     for random in map(Random, range(200)):
         name = "".join(random.choices(",;\"é'x=+", k=4))
-        [row] = assignment_list.read(assignment_list.write([Suggestion("a", name)]))
+        [row] = assignment_list.read(assignment_list.write([Suggestion("a", name)])).rows
         assert row.person == name
 
 
 def test_a_written_list_has_no_formula():
     text = assignment_list.write([Suggestion("+key=", "x;=1+1")])
     assert text.splitlines()[1] == "'+key=, x;'=1+1"
-    [row] = assignment_list.read(text)
+    [row] = assignment_list.read(text).rows
     assert (row.device, row.person) == ("+key=", "x;=1+1")
