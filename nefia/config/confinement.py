@@ -15,6 +15,7 @@ from attrs import evolve
 
 from nefia.api.remarks.confinement import CannotConfine, DataIsNoDirectory, HomeNotDeclared
 from nefia.api.remarks.remark import MachineFault
+from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.service_base import SCRATCH, ServiceBase
 from nefia.config.schema.services import CommandConfig
 from nefia.config.schema.top_level import Config
@@ -33,11 +34,11 @@ _REFUSED_WRITE = re.compile(
 
 
 def with_development_mark(config: Config) -> Config:
-    """Tell the commands if this is a node of `nefia dev`."""
+    """Tell the commands and the portal if this is a node of `nefia dev`."""
     if not (config.services and os.path.exists(config.state_dir / DEVELOPMENT_MARK)):
         return config
     services = [
-        evolve(each, is_in_development=True) if isinstance(each, CommandConfig) else each
+        evolve(each, is_in_development=True) if isinstance(each, CommandConfig | PortalConfig) else each
         for each in config.services
     ]
     return evolve(config, services=tuple(services))

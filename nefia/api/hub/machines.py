@@ -61,6 +61,8 @@ class Machines(Struct, kw_only=True):
     """The newest backup on record, complete or not."""
     are_backups_watched: bool = False
     """An operator has set the age at which a missing backup alerts."""
+    is_demo: bool = False
+    """This is `nefia dev`, whose tunnel is stopped. The other fields take it as running."""
 
 
 class PortalMachines(WithSecret[Machines]):

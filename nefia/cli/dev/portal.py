@@ -98,7 +98,7 @@ def _new_services(root: Path) -> list[dict[str, Any]]:
     address = f"127.0.0.1:{free_ports(1)[0]}"
     write_private(file, tunnel_text(new_private_key(), [ip_interface("10.77.0.1/24")], 51820))
     tunnel = {"config": str(file), "endpoint": "vpn.example.com:51820"}
-    portal = {"url": f"http://{address}", "listen": address}
+    portal = {"url": f"http://{address}", "listen": address, "maintenance": True}
     account = {"user": "nobody"} if os.geteuid() == 0 else {}
     return [
         {"name": TUNNEL, "kind": "wireguard", **tunnel},

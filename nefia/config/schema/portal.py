@@ -278,6 +278,9 @@ class PortalConfig(ServiceBase):
 
     is_vital = False
 
+    is_in_development: bool = field(default=False, eq=False, repr=False)
+    """This is no key. The loader sets it for the nodes of `nefia dev` (`config.confinement`)."""
+
     kind: str = kind_of("portal")
     start_timeout: float = setting(
         duration(SHORTEST, LONGEST),

@@ -33,10 +33,12 @@ from nefia.state.records import Event
 ALERT_FAULTS = {AlertChannelFails.code(), AlertChannelsUnreadable.code(), AlertRefused.code()}
 
 
-def public_verdict(leader: Node) -> Verdict:
+def public_verdict(leader: Node, without_service: str = "") -> Verdict:
     """Return the verdict without anything that a program has printed."""
     recorded = redacted(recorded_conditions(leader, leader.machine))
-    return verdict_of(redacted(leader.status()), recorded=recorded.conditions)
+    status = redacted(leader.status())
+    services = [each for each in status.services if each.name != without_service]
+    return verdict_of(replace(status, services=services), recorded=recorded.conditions)
 
 
 class MachineActions:
@@ -54,13 +56,15 @@ class MachineActions:
             portal, service = self._gate.grants.portal()
             obstacles = node.takeover.obstacles()
             events = node.machine.history_after(0)
-            verdict = public_verdict(node)
+            # The demo runs without root, so its tunnel is always stopped. That would hide the rest.
+            is_demo = portal.is_in_development and service in node.member_health.placement.stopped
+            verdict = public_verdict(node, without_service=service if is_demo else "")
             conditions = [*map(_reworded_condition, verdict.conditions)]
             return api.Machines(
                 machines=[self._machine(it, obstacles.get(it.id), portal) for it in members],
                 allows_maintenance=portal.maintenance,
                 service_tolerance=node.takeover.tolerance(),
-                is_up=self._gate.hubs.tunnel(service).is_up,
+                is_up=is_demo or self._gate.hubs.tunnel(service).is_up,
                 are_clients_affected=verdict.affected == "clients",
                 summary=verdict.summary,
                 conditions=[each for each in conditions if each.level != "ignored"],
@@ -69,6 +73,7 @@ class MachineActions:
                 do_alerts_fail=any(each.code in ALERT_FAULTS for each in conditions),
                 last_backup=node.backups.last(),
                 are_backups_watched=node.backups.max_age_ms() is not None,
+                is_demo=is_demo,
             )
 
     def _machine(self, member: Member, obstacle: Cause | None, portal: PortalConfig) -> api.Machine:
