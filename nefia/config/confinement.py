@@ -38,7 +38,9 @@ def with_development_mark(config: Config) -> Config:
     if not (config.services and os.path.exists(config.state_dir / DEVELOPMENT_MARK)):
         return config
     services = [
-        evolve(each, is_in_development=True) if isinstance(each, CommandConfig | PortalConfig) else each
+        evolve(each, is_in_development=True)
+        if isinstance(each, CommandConfig | PortalConfig)
+        else each
         for each in config.services
     ]
     return evolve(config, services=tuple(services))

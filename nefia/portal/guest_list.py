@@ -142,7 +142,9 @@ def _guest(line: int, cells: dict[str, str]) -> Guest:
     if email and not _EMAIL.fullmatch(email):
         raise wrong_line(line, f"has “{email}”, which is not one plain email address")
     if group and not re.fullmatch(PEER_NAME, group):
-        raise wrong_line(line, f"has the group “{group[:50]}”. Use up to 40 letters, digits and ._@-")
+        raise wrong_line(
+            line, f"has the group “{group[:50]}”. Use up to 40 letters, digits and ._@-"
+        )
     if not (device := as_name(email.lower() or name)):
         raise wrong_line(line, "has neither a name nor an email address")
     return Guest(device, name, email, group)

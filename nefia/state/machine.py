@@ -96,8 +96,8 @@ from nefia.state.sessions import Sessions
 from nefia.state.tables import DIGEST_BYTES, DIGEST_MODULUS, hash_sum
 from nefia.state.tunnels import holders
 from nefia.state.tunnels.approvals import Approvals
-from nefia.state.tunnels.connection_log import room_bytes
 from nefia.state.tunnels.calendar import tell_time
+from nefia.state.tunnels.connection_log import room_bytes
 from nefia.state.tunnels.dns import set_dns
 from nefia.state.tunnels.moves import move_person
 from nefia.state.tunnels.passkeys import Passkeys

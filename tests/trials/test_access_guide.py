@@ -44,6 +44,12 @@ def test_an_exception_closes_payroll(debian_site: Site, timeouts):
     assert PAYROLL not in reached()
     at_leisure(lambda: reached() == [WIKI], "the rest of the office stays open")
 
+    for later in ("any", "10.0.0.0/8", "any --port 443/tcp"):
+        hub.type(f"nefia tunnel access allow staff {later} --except 10.1.0.99")
+        assert PAYROLL not in reached(), later
+    hub.type("nefia tunnel access revoke staff 10.0.0.0/8")
+    hub.type("nefia tunnel access revoke staff --port 443/tcp")
+
     hub.type(f"nefia tunnel access allow staff any {OFFICE} --reset-exceptions")
     at_leisure(lambda: reached() == [WIKI, PAYROLL], "payroll is open again")
     [example] = blocks("docs/guides/access-rules.md")

@@ -347,7 +347,7 @@ class AccessAllow(_OnRules):
     rule of the group that opens them there gets them besides its other exceptions. It is refused
     if the group would still reach one by a group that it includes."""
     reset_exceptions: bool = False
-    """Drop the earlier exceptions of a rule that exists."""
+    """Give the rule none of the earlier exceptions, neither its own nor those of its group."""
     dry_run: DryRun = False
     comment: str = ""
     """Why the rules are there (feature level 9). Without it, a rule that exists keeps its own."""

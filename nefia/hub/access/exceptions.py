@@ -2,7 +2,10 @@
 
 A new hub lets staff reach 10.1.0.0/24. Rules only allow, so "any except payroll" beside that rule
 would close nothing. Its author means that staff do not reach payroll, so the older rule gets the
-exception too.
+exception too (`enforced`).
+
+Next month somebody allows staff "any except the cameras", and does not think of payroll. So a later
+change keeps the exception, unless it names the excepted address (`upheld`).
 
 A policy file states all rules at once, and does not come here.
 """
@@ -10,6 +13,7 @@ A policy file states all rules at once, and does not come here.
 import shlex
 from collections import defaultdict
 from collections.abc import Collection, Iterator
+from itertools import product
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -17,7 +21,7 @@ from msgspec.structs import replace
 from nefia.api.hub import access as api
 from nefia.base.errors import Conflict
 from nefia.hub.access import edits
-from nefia.hub.access.blocks import Block, ports_of
+from nefia.hub.access.blocks import Block, ports_of, within, without
 from nefia.hub.access.spans import Spans
 from nefia.hub.access.terrain import Terrain
 from nefia.hub.access.wording import why
@@ -69,6 +73,111 @@ def enforced(
             hint=f"give {group} rules of its own instead of the groups that it includes, or {step}",
         )
     return narrowed
+
+
+def upheld(
+    service: str,
+    terrain: Terrain,
+    before: AccessPolicy,
+    after: AccessPolicy,
+    reset: Collection[AccessRule] = (),
+) -> AccessPolicy:
+    """Give a group's exceptions to each of its rules that a change lets open them in passing.
+
+    The rules in `reset` are meant to open all of their targets. Raises Conflict if a group would
+    gain one of its exceptions by a group that it includes.
+    """
+    closings: defaultdict[str, list[_Closing]] = defaultdict(list)
+    for closing in _closings(terrain, after, after.rules):
+        closings[closing.group].append(closing)
+    if not closings:
+        return after
+    settled = {each for rule in reset for each in edits.variants_of(rule, after.rules)}
+    if before.names == after.names:
+        settled.update(before.rules)
+    rules = set()
+    for rule in after.rules:
+        places = []
+        if rule not in settled:
+            places = _newly_opened_by(rule, closings[rule.group], terrain, before, after)
+        rules.add(replace(rule, excluded=tuple(sorted({*rule.excluded, *places}))))
+    kept = replace(after, rules=tuple(sorted(rules)))
+    kept.check()
+    for group in sorted({each.group for each in kept.inclusions}):
+        if leak := _first_inherited_gain(closings[group], terrain, before, kept):
+            raise _refusal_of_gain(service, kept, leak)
+    return kept
+
+
+def _newly_opened_by(
+    rule: AccessRule,
+    closings: list[_Closing],
+    terrain: Terrain,
+    before: AccessPolicy,
+    after: AccessPolicy,
+) -> list[str]:
+    """Return the exceptions that a rule undoes in passing, and did not undo before the change."""
+    places = set(_opened_by(rule, closings, terrain, after))
+    if not places:
+        return []
+    known = [
+        it for it in closings if api.is_network(it.place) or it.place in before.networks_by_name
+    ]
+    as_before = [
+        it._replace(block=Block(terrain.addresses_in(before, it.place), it.block.ports))
+        for it in known
+    ]
+    for old in edits.variants_of(rule, before.rules):
+        places -= set(_opened_by(old, as_before, terrain, before))
+        places -= set(old.excluded)  # Somebody has taken these from the rule on purpose.
+    return [place for place in places if not _names(rule, place, terrain, after)]
+
+
+def _names(rule: AccessRule, place: str, terrain: Terrain, policy: AccessPolicy) -> bool:
+    """Tell whether a rule is about an exception or a part of it, and so is meant to open that.
+
+    After "any except 10.0.0.0/8", that is so for 10.1.0.20. It is also so for `hub` and `peers`, if
+    the tunnel's network lies in that range.
+    """
+    if rule.to in (api.HUB, api.PEERS) or api.named_group(rule.to):
+        excepted = terrain.addresses_in(policy, place)
+        networks = (Spans.of([each]) for each in terrain.in_tunnel.ranges)
+        return any(it.overlaps(terrain.addresses(api.HUB)) and not it - excepted for it in networks)
+    return _lies_within(rule, [place], terrain, policy)
+
+
+def _first_inherited_gain(
+    closings: list[_Closing], terrain: Terrain, before: AccessPolicy, after: AccessPolicy
+) -> _Leak | None:
+    """Find a new rule of an included group that gives a group one of its exceptions in passing."""
+    if not closings:
+        return None
+    group = closings[0].group
+    old = flatten(before).rules_of(group)
+    new = flatten(after).rules_of(group)
+    if new == old:
+        return None
+    for where in (terrain, terrain.after_failover()):
+        had = where.opened(old)
+        for closing, flat in product(closings, new):
+            rule = flat.written
+            if rule is None or rule.group == group or not where.leading_to(closing.block, [flat]):
+                continue
+            gained = without(within(where.opened([flat]), [closing.block]), had)
+            if gained and not _names(rule, closing.place, terrain, after):
+                return _Leak(closing, rule, flat)
+    return None
+
+
+def _refusal_of_gain(service: str, policy: AccessPolicy, leak: _Leak) -> Conflict:
+    group = leak.closing.group
+    place = api.in_short(leak.closing.place)
+    close = _command("allow", service, leak.rule, "--except", place)
+    lift = _command("allow", service, AccessRule(group, leak.closing.place, leak.rule.ports))
+    return Conflict(
+        f"{group} would reach {place} despite its exception: {why(policy, group, leak.flat)}",
+        hint=f"if {group} may reach it, first run {lift}; or else close it to that rule: {close}",
+    )
 
 
 def _narrowed(

@@ -238,7 +238,15 @@ class RuleAdmin:
             if machine.remembers(request.request_id) and not request.dry_run:
                 return await self._repeat(request, survey)
             lacks_default = isinstance(request, api.AccessAllow) and not request.default
-            plan = await self.plan(survey, edit, added=added, lacks_default=lacks_default)
+            resets = isinstance(request, api.AccessAllow) and request.reset_exceptions
+            plan = await self.plan(
+                survey,
+                edit,
+                added=added,
+                reset=added if resets else (),
+                lacks_default=lacks_default,
+                is_from_file=isinstance(request, api.AccessApply),
+            )
             if isinstance(request, api.AccessApply):
                 await self._require_still_closed(request, survey, plan)
             command = self._command(request, plan.service, plan.before, plan.after)
@@ -264,10 +272,13 @@ class RuleAdmin:
         edit: Edit,
         *,
         added: Collection[AccessRule] = (),
+        reset: Collection[AccessRule] = (),
         lacks_default: bool = False,
+        is_from_file: bool = False,
         is_from_portal: bool = False,
     ) -> Plan:
         """`added` are the rules that the edit adds. Their exceptions bind their whole groups.
+        Those that are also in `reset` get none of their groups' earlier exceptions.
 
         Raises InvalidArgument, NotFound, TooLarge, Conflict, Permission and ServiceFailed.
         """
@@ -276,7 +287,9 @@ class RuleAdmin:
         def work() -> Plan:
             after = edit(before)
             after.check()
-            after = exceptions.enforced(survey.hub.service, survey.terrain, after, added)
+            if not is_from_file:
+                after = exceptions.enforced(survey.hub.service, survey.terrain, after, added)
+                after = exceptions.upheld(survey.hub.service, survey.terrain, before, after, reset)
             if is_from_portal:
                 safeguards.require_allowed_in_portal(survey.terrain, before, after)
                 published_names.require_unchanged(survey.directory.dns, before, after)

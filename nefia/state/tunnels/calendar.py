@@ -7,8 +7,6 @@ An expired device keeps its key, and a later expiry lets it in again.
 Tasks' leases and all other times stay as they are. `hub.people.timekeeper` tells the time.
 """
 
-from collections.abc import Set
-
 from msgspec.structs import replace
 
 from nefia.state import limits
@@ -89,7 +87,7 @@ def _catch_up(calendar: Calendar, tunnels: Tunnels, now: int, utc_ms: int) -> Ca
     return calendar
 
 
-def _bring_forward(tunnels: Tunnels, late: Set[int], by_ms: int) -> None:
+def _bring_forward(tunnels: Tunnels, late: set[int], by_ms: int) -> None:
     for peer in [it for it in tunnels.table.records.values() if it.expires_ms in late]:
         tunnels.shorten(peer, _earlier(peer.expires_ms, by_ms))
     for person in [it for it in tunnels.people.records.values() if it.expires_ms in late]:

@@ -15,7 +15,7 @@ from nefia.api.hub.access import AccessWho
 from nefia.api.hub.access_entries import RuleEntry
 from nefia.api.hub.access_policy import Policy
 from nefia.api.hub.tunnels import Hub
-from nefia.base.errors import Conflict, Permission
+from nefia.base.errors import Conflict, InvalidArgument, Permission
 from nefia.cli.formats import to_yaml
 from nefia.cli.hub.tunnel.policy_file import PolicyFile, document
 from nefia.config.tunnel.wg_quick import parse_tunnel_file
@@ -163,6 +163,74 @@ def test_an_exception_closes_its_addresses_to_the_group_and_nothing_else(survey,
                 assert has == had, (seed, whom, point)
         again = exceptions.enforced("wg0", survey.terrain, edits.allow(narrowed, rules), rules)
         assert again == narrowed, seed
+    assert outcomes == {"refused", "unchanged", "narrowed"}
+
+
+def random_change(random: Random, policy: dict) -> AccessPolicy:
+    """Add a rule, include a group or change a name, as a command does."""
+    before = stored(policy)
+    match random.choice(["allow", "allow", "include", "name"]):
+        case "include":
+            group, other = random.sample(model.GROUPS, 2)
+            return edits.include(before, group, [other])
+        case "name" if policy["names"]:
+            name = random.choice([*policy["names"]])
+            return edits.set_name(before, edits.stored_name(name, random.sample(model.NETWORKS, 2)))
+    entry = random_exception(random, policy)
+    entry = msgspec.structs.replace(entry, excluded=entry.excluded[1:])
+    return edits.allow(before, edits.stored_rules(entry))
+
+
+def as_model(policy: AccessPolicy) -> dict:
+    return {"includes": {}, "names": {}} | msgspec.to_builtins(edits.shown(policy))
+
+
+@seeded(landing=60, release=1500)
+def test_no_change_opens_an_exception_that_it_does_not_name(survey, seeds):
+    def addresses(policy: dict, place: str) -> set[str]:
+        networks = policy["names"].get(place, [place])
+        return {it for it in model.ADDRESSES if any(model.has_address(n, it) for n in networks)}
+
+    def may_name(policy: dict, rule: dict, place: str) -> bool:
+        if rule["to"] in model.WORDS:
+            return rule["to"] not in ("any", "internet") and bool(
+                addresses(policy, place) & set(model.HUB)
+            )
+        return addresses(policy, rule["to"]) <= addresses(policy, place)
+
+    outcomes = set()
+    for seed in seeds:
+        random = Random(seed)
+        policy = drawn(random, seed)
+        before = as_model(stored(policy))
+        asked = random_change(random, policy)
+        try:
+            asked.check()
+            kept = exceptions.upheld("wg0", survey.terrain, stored(policy), asked)
+        except InvalidArgument:
+            continue  # The groups include each other.
+        except Conflict:
+            assert asked.inclusions, seed
+            outcomes.add("refused")
+            continue
+
+        outcomes.add("unchanged" if kept == asked else "narrowed")
+        after = as_model(kept)
+        closed = set()
+        for rule in asked.rules:
+            for place in rule.excluded:
+                in_passing = [it for it in after["rules"] if not may_name(after, it, place)]
+                for point in product(addresses(after, place), model.SERVICES):
+                    closed.add(point[0])
+                    is_bound = model.has_service(rule.ports, point[1])
+                    if is_bound and model.reaches(
+                        after | {"rules": in_passing}, rule.group, *point
+                    ):
+                        assert model.reaches(before, rule.group, *point), (seed, rule, point)
+        for whom, point in product(GROUPS, random.sample(POINTS, 30)):
+            wanted = model.reaches(as_model(asked), whom, *point)
+            has = model.reaches(after, whom, *point)
+            assert has == wanted or (wanted and point[0] in closed), (seed, whom, point)
     assert outcomes == {"refused", "unchanged", "narrowed"}
 
 

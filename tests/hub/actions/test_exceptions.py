@@ -137,6 +137,93 @@ async def test_it_fails_if_an_included_group_would_open_the_address_after_a_fail
         await office.tunnel("access_allow", group="staff", to=["any"], excluded=[standby])
 
 
+async def close_payroll(office, to=OFFICE, **more):
+    await begin_with(office, rule("staff", OFFICE), **more)
+    await office.tunnel("access_allow", group="staff", to=[to], excluded=["payroll"])
+
+
+@pytest.mark.parametrize("first", [OFFICE, "any"])
+@pytest.mark.parametrize(
+    "later",
+    [
+        {"to": ["any"], "excluded": ["10.99.0.30"]},
+        {"to": ["any"]},
+        {"to": ["any"], "ports": ["443/tcp"], "excluded": ["10.99.0.30"]},
+        {"to": ["10.0.0.0/8"], "ports": ["tcp", "icmp"]},
+    ],
+)
+async def test_a_later_rule_keeps_the_exception(office, first, later):
+    await close_payroll(office, first)
+
+    await office.tunnel("access_allow", group="staff", **later)
+
+    assert await reaching(office, "payroll") == []
+    assert await reaching(office, "10.5.0.1", "443/tcp") == ["staff"]
+
+
+@pytest.mark.parametrize(
+    "later",
+    [
+        {"to": ["payroll"], "ports": ["443/tcp"]},
+        {"to": [PAYROLL]},
+        {"to": ["any"], "reset_exceptions": True},
+    ],
+)
+async def test_a_rule_that_is_meant_to_opens_it_for_good(office, later):
+    await close_payroll(office)
+
+    await office.tunnel("access_allow", group="staff", **later)
+    await office.tunnel("access_allow", group="staff", to=["any"], comment="again")
+    await office.tunnel("access_name", name="lab", networks=["10.5.0.0/24"])
+
+    assert await reaching(office, "payroll", "443/tcp") == ["staff"]
+
+
+async def test_the_hub_can_be_opened_within_a_wide_exception(office):
+    await begin_with(office, rule("staff", "any", excluded=["10.0.0.0/8"]))
+
+    await office.tunnel("access_allow", group="staff", to=["hub"], ports=["53/udp"])
+
+    assert await reaching(office, "10.77.0.1", "53/udp") == ["staff"]
+
+
+@pytest.mark.parametrize(("name", "network"), [("lab", "10.0.0.0/8"), ("payroll", "10.5.0.20")])
+async def test_a_changed_name_keeps_the_exception(office, name, network):
+    await close_payroll(office)
+    await office.tunnel("access_name", name="lab", networks=["10.5.0.0/24"])
+    await office.tunnel("access_allow", group="staff", to=["lab"])
+
+    await office.tunnel("access_name", name=name, networks=[network])
+
+    assert await reaching(office, "payroll") == []
+    assert await reaching(office, "10.5.0.1") == ["staff"]
+
+
+@pytest.mark.parametrize("remedy", ["close", "lift"])
+@pytest.mark.parametrize("last", ["allow", "include"])
+async def test_no_included_group_undoes_the_exception_later(office, last, remedy):
+    await close_payroll(office)
+    steps = {
+        "allow": {"group": "base", "to": ["any"]},
+        "include": {"group": "staff", "included": ["base"]},
+    }
+    [first] = steps.keys() - {last}
+    await office.tunnel(f"access_{first}", **steps[first])
+
+    with pytest.raises(Conflict, match="staff includes base") as raised:
+        await office.tunnel(f"access_{last}", **steps[last])
+
+    assert "staff" not in await reaching(office, "payroll")
+    if remedy == "close":
+        assert raised.value.hint.endswith("allow --service wg0 --except payroll base any")
+        await office.tunnel("access_allow", group="base", to=["any"], excluded=["payroll"])
+    else:
+        assert "nefia tunnel access allow --service wg0 staff payroll;" in raised.value.hint
+        await office.tunnel("access_allow", group="staff", to=["payroll"])
+    await office.tunnel(f"access_{last}", **steps[last])
+    assert ("staff" in await reaching(office, "payroll")) == (remedy == "lift")
+
+
 async def test_a_policy_file_keeps_its_rules_as_they_are_written(office):
     await begin_with(office, rule("staff", OFFICE), rule("staff", "any", excluded=["payroll"]))
 

@@ -217,7 +217,7 @@ async def test_the_next_leader_makes_up_for_what_the_first_has_missed(office, cl
     await add(office, "till", 30 * DAY)
     ends = clocks.ends()
     with monkeypatch.context() as patch:
-        patch.setattr(timekeeper, "_tell_time", lambda *_, **__: trio.sleep_forever())
+        patch.setattr(timekeeper, "_tell_time", lambda *_, **__: trio.Event().wait())
         await clocks.outage(2 * DAY)
         office.cluster.crash(first := office.cluster.leader)
 

@@ -97,7 +97,7 @@ def allow(setup: Setup, /, port: tuple[str, ...] | None, yes: bool, **asked: Any
     """Let a group's peers open connections to the targets.
 
     A TARGET is an address, a network, a name, `hub`, `peers`, `group:NAME`, `internet` or `any`.
-    If the group has the rule already, that keeps its exceptions, and --except adds to them.
+    The group's earlier exceptions stay closed, unless TARGET is one of them or lies within one.
     --except also narrows the group's other rules for these ports. It fails if an included group
     would still open the address.
     """
@@ -297,6 +297,6 @@ def _change(setup: Setup, request: api.PolicyChange) -> None:
             is_preview=request.dry_run,
             is_from_file=isinstance(request, api.AccessApply),
         )
-    if isinstance(request, api.AccessAllow) and not request.excluded:
+    if isinstance(request, api.AccessAllow):
         access_output.note_kept_exceptions(request.check(), result.access)
     require_in_effect(setup, in_effect=result.in_effect)

@@ -128,9 +128,10 @@ def _likely_mistakes(rules: api.AccessRules) -> Iterator[str]:
 def note_kept_exceptions(asked: api.AccessAllow, rules: api.AccessRules) -> None:
     for rule in rules.policy.rules:
         is_asked = rule.group == asked.group and rule.to in asked.to
-        if is_asked and rule.ports in (asked.ports or ("",)) and rule.excluded:
+        kept = [each for each in rule.excluded if each not in asked.excluded]
+        if is_asked and rule.ports in (asked.ports or ("",)) and kept:
             note(
-                f"The rule for {rule.to} still leaves out {', '.join(rule.excluded)}. "
+                f"The rule for {rule.to} still leaves out {', '.join(kept)}. "
                 "To open that too, add --reset-exceptions."
             )
 
