@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
+from urllib.parse import urlencode
 
 import pytest
 
@@ -394,6 +395,31 @@ def test_the_portal_runs_without_privileges_and_comes_back(start: Start) -> None
     until(lambda: portals_below(root) not in ([], [pid]), "its restart")
     assert dev.end(signal.SIGINT) == 0
     until(lambda: not portals_below(root), "its end")
+
+
+@pytest.mark.end_to_end
+def test_the_portal_shows_a_failover_and_no_outage(start: Start) -> None:
+    dev = start("--portal")
+    screen = dev.until(SCREEN)[0]
+    link = re.search(r"(http://\S+)/login/\w+", screen)
+    browser = urllib.request.build_opener(urllib.request.HTTPCookieProcessor())
+    form = browser.open(link[0]).read().decode()
+    fields = dict(re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', form))
+    browser.open(urllib.request.Request(link[0], urlencode(fields).encode(), {"Origin": link[1]}))
+
+    def machines() -> str:
+        with suppress(OSError), browser.open(f"{link[1]}/machines") as answer:
+            return answer.read().decode()
+        return ""
+
+    until(lambda: 'class="notice good" id="survives"' in machines(), "a green page")
+    assert 'id="demo"' in machines()
+    assert "notice bad" not in machines()
+
+    os.kill(int(re.search(r"kill -9 (\d+)", screen)[1]), signal.SIGKILL)
+
+    until(lambda: re.search(r"Last failovers</h2>\s*<p>", machines()), "the failover's entry")
+    assert 'id="down"' not in machines()
 
 
 def portals_below(root: str) -> list[int]:

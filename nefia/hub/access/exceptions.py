@@ -117,20 +117,25 @@ def _newly_opened_by(
     after: AccessPolicy,
 ) -> list[str]:
     """Return the exceptions that a rule undoes in passing, and did not undo before the change."""
-    places = set(_opened_by(rule, closings, terrain, after))
-    if not places:
+    if not closings:
         return []
-    known = [
-        it for it in closings if api.is_network(it.place) or it.place in before.networks_by_name
-    ]
-    as_before = [
-        it._replace(block=Block(terrain.addresses_in(before, it.place), it.block.ports))
-        for it in known
-    ]
-    for old in edits.variants_of(rule, before.rules):
-        places -= set(_opened_by(old, as_before, terrain, before))
-        places -= set(old.excluded)  # Somebody has taken these from the rule on purpose.
-    return [place for place in places if not _names(rule, place, terrain, after)]
+    opened = _block_of(rule, terrain, after)
+    olds = {old: _block_of(old, terrain, before) for old in edits.variants_of(rule, before.rules)}
+    places = []
+    for closing in closings:
+        place = closing.place
+        if not opened.overlaps(closing.block) or _names(rule, place, terrain, after):
+            continue
+        if any(place in old.excluded for old in olds):
+            continue  # Somebody has taken the exception from this rule on purpose.
+        had = []
+        if api.is_network(place) or place in before.networks_by_name:
+            # A server that moves into a rule's network is newly opened, though its address is not.
+            former = terrain.addresses_in(before, place)
+            had = [block for block in olds.values() if block.addresses.overlaps(former)]
+        if without([opened & closing.block], had):
+            places.append(place)
+    return places
 
 
 def _names(rule: AccessRule, place: str, terrain: Terrain, policy: AccessPolicy) -> bool:
@@ -209,7 +214,13 @@ def _closings(
 def _opened_by(
     rule: AccessRule, closings: list[_Closing], terrain: Terrain, policy: AccessPolicy
 ) -> list[str]:
-    """Return the exceptions that a rule would undo, also after a failover or for a later peer."""
+    """Return the exceptions that a rule would undo."""
+    opened = _block_of(rule, terrain, policy)
+    return [it.place for it in closings if it.group == rule.group and it.block.overlaps(opened)]
+
+
+def _block_of(rule: AccessRule, terrain: Terrain, policy: AccessPolicy) -> Block:
+    """Return what a rule opens, also after a failover or for a later peer."""
     if rule.to == api.HUB:
         addresses = terrain.addresses(api.HUB) | terrain.after_failover().addresses(api.HUB)
     elif rule.to == api.PEERS or api.named_group(rule.to):
@@ -217,8 +228,7 @@ def _opened_by(
     else:
         addresses = terrain.addresses_in(policy, rule.to)
     excepted = Spans.union(terrain.addresses_in(policy, each) for each in rule.excluded)
-    opened = Block(addresses - excepted, ports_of(rule.ports))
-    return [it.place for it in closings if it.group == rule.group and it.block.overlaps(opened)]
+    return Block(addresses - excepted, ports_of(rule.ports))
 
 
 def _lies_within(

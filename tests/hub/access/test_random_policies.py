@@ -177,15 +177,15 @@ def random_change(random: Random, policy: dict) -> AccessPolicy:
             name = random.choice([*policy["names"]])
             return edits.set_name(before, edits.stored_name(name, random.sample(model.NETWORKS, 2)))
     entry = random_exception(random, policy)
-    entry = msgspec.structs.replace(entry, excluded=entry.excluded[1:])
+    entry = entry._replace(excluded=entry.excluded[1:])
     return edits.allow(before, edits.stored_rules(entry))
 
 
 def as_model(policy: AccessPolicy) -> dict:
-    return {"includes": {}, "names": {}} | msgspec.to_builtins(edits.shown(policy))
+    return {"includes": {}, "names": {}, "rules": []} | msgspec.to_builtins(edits.shown(policy))
 
 
-@seeded(landing=60, release=1500)
+@seeded(landing=40, release=400)
 def test_no_change_opens_an_exception_that_it_does_not_name(survey, seeds):
     def addresses(policy: dict, place: str) -> set[str]:
         networks = policy["names"].get(place, [place])

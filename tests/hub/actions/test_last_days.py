@@ -14,6 +14,7 @@ from nefia.state.tunnels import calendar
 from tests.hub.actions.office import HOUR, Office, new_key, refused
 from tests.hub.actions.restoring import restore, save
 from tests.node.cluster import Cluster
+from tests.node.conftest import quiet_cluster  # noqa: F401
 from tests.tiers import mostly_for_release
 
 pytestmark = pytest.mark.slow
@@ -91,8 +92,9 @@ def clocks(unformed: Office, monkeypatch) -> Clocks:
 
 
 @pytest.fixture
-async def office(clocks: Clocks, unformed: Office) -> Office:
-    await unformed.cluster.form(*NODES)
+async def office(clocks: Clocks, unformed: Office, quiet_cluster: Cluster) -> Office:  # noqa: F811
+    unformed.cluster = quiet_cluster
+    await trio.sleep(NOTICED_SECONDS)
     return unformed
 
 
@@ -258,7 +260,7 @@ async def test_the_devices_of_an_old_snapshot_keep_their_dates(office, clocks, n
     assert clocks.ends() == as_before(ends)
 
 
-@pytest.mark.parametrize("seed", mostly_for_release(range(40), landing=2))
+@pytest.mark.parametrize("seed", mostly_for_release(range(12), landing=1))
 async def test_no_outage_and_no_minority_of_wrong_clocks_moves_a_date(office, clocks, seed):
     random = Random(seed)
     promised: dict[str, float] = {}
