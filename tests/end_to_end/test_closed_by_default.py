@@ -1,9 +1,12 @@
 """A hub that nobody has given rules, whose operator reads no warning. Real packets tell."""
 
+from datetime import datetime, timedelta
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
 
+from tests import faked_time
 from tests.lab.hosts import Host
 from tests.lab.laptops import Laptop, Tunnel
 from tests.lab.machines.namespace import namespaces
@@ -23,6 +26,7 @@ class NewHub:
 
     def __init__(self, site: Site) -> None:
         [self.node] = site.machines
+        self.site = site
         self.directory = site.directory
         self.laptop: Host = site.add_host(21)
         site.add_host(22)
@@ -77,6 +81,10 @@ def test_an_exception_closes_what_the_first_rule_has_opened(hub):
     assert not hub.opens(STORAGE)
     until(lambda: hub.opens(OFFICE), "the office stays open")
 
+    for later in ("any", "192.0.2.0/24"):
+        hub.run(f"tunnel access allow staff {later} --except 192.0.2.99")
+        assert not hub.opens(STORAGE), later
+
 
 def test_a_gateway_whose_peers_came_by_their_keys_names_the_missing_rule(workdir):
     with Site(workdir, namespaces(), count=1) as site:
@@ -109,6 +117,52 @@ def test_a_leavers_copy_of_a_file_stays_dead_when_the_laptop_is_handed_on(hub):
 
     assert hub.node.host.run("wg", "show", "wg0", "peers").startswith("NEED/KEY")
     assert not hub.opens(OFFICE)
+
+
+def test_a_leaver_loses_the_device_that_was_added_for_them_and_no_other(hub):
+    laptop = hub.add("laptop", "--owner York")
+    router = hub.add("york-router")
+    hub.run("person add York --namesake")
+    [leaver] = [it["id"] for it in hub.node.call("person_list")["people"] if it["devices"]]
+    [namesake] = [it["id"] for it in hub.node.call("person_list")["people"] if not it["devices"]]
+    phone = hub.add("phone", f"--person {namesake}")
+    hub.run("tunnel disable york-router")
+    hub.connect(laptop)
+
+    hub.run(f"person remove {leaver} --yes")
+
+    assert not hub.opens(OFFICE)
+    hub.run("tunnel enable york-router")
+    for connected, file in pairwise([laptop, router, phone]):
+        hub.laptop.run("wg-quick", "down", str(connected))
+        hub.connect(file)
+
+
+@pytest.mark.skipif(not faked_time.LIBRARY, reason="needs libfaketime")
+def test_a_last_day_passes_while_the_hub_is_off(hub):
+    laptop = hub.add("laptop", "--owner Gina")
+    hub.add("till", "--expires 30d")
+    hub.run("person set Gina --expires 1d")
+    hub.connect(laptop)
+
+    def tills_end() -> datetime:
+        return datetime.fromisoformat(
+            hub.node.call("tunnel_show", name="till")["peer"]["expires_at"]
+        )
+
+    before = tills_end()
+
+    hub.node.kill()
+    faked_time.set_offset(hub.directory / "clock", days=2)
+    variables = faked_time.environment(faked_time.LIBRARY, hub.directory / "clock")
+    hub.node.prefix += ("/usr/bin/env", *map("=".join, variables.items()))
+    hub.node.start()
+    hub.site.serving()
+
+    assert not hub.opens(OFFICE)
+    assert abs(tills_end() - before) < timedelta(seconds=15)
+    hub.run("person set Gina --expires 1d")
+    until(lambda: hub.opens(OFFICE), "her file works again")
 
 
 def test_yesterdays_policy_file_does_not_reopen_payroll(hub):

@@ -193,6 +193,12 @@ def test_the_readme_repeats_only_figures_of_the_benchmarks():
     assert [figures for figures in rows if figures not in prose("docs/design/benchmarks.md")] == []
 
 
+def test_the_rules_about_people_are_at_most_ten_sentences():
+    text = (ROOT / "docs/guides/people.md").read_text(encoding="utf-8")
+    rules = text.partition("## The rules\n")[2].partition("\n## ")[0]
+    assert 0 < len(re.findall(r"\D\.\s", rules)) <= 10
+
+
 class TestTheseTestsCanFail:
     @pytest.mark.parametrize(
         "command",

@@ -120,7 +120,10 @@ def _newly_opened_by(
     if not closings:
         return []
     opened = _block_of(rule, terrain, after)
-    olds = {old: _block_of(old, terrain, before) for old in edits.variants_of(rule, before.rules)}
+    variants = edits.variants_of(rule, before.rules)
+    if rule in variants:
+        variants = {rule}
+    olds = {old: _block_of(old, terrain, before) for old in variants}
     places = []
     for closing in closings:
         place = closing.place
