@@ -129,7 +129,7 @@ def test_a_leaver_loses_the_device_that_was_added_for_them_and_no_other(hub):
     hub.run("tunnel disable york-router")
     hub.connect(laptop)
 
-    hub.run(f"person remove {leaver} --yes")
+    hub.run(f"person remove {leaver}")
 
     assert not hub.opens(OFFICE)
     hub.run("tunnel enable york-router")

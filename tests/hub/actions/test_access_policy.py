@@ -41,7 +41,9 @@ async def test_commands_keep_staff_from_payroll_and_let_finance_in(office):
     assert await stored(office) | {"expectations": POLICY["expectations"]} == POLICY
 
     assert not (await office.tunnel("access_allow", group="staff", to=["office"]))["changed"]
-    wide = await office.tunnel("access_allow", group="staff", to=["any"], dry_run=True)
+    asked = {"group": "staff", "to": ["any"], "dry_run": True}
+    assert not any("payroll" in it for it in told(await office.tunnel("access_allow", **asked)))
+    wide = await office.tunnel("access_allow", **asked, reset_exceptions=True)
     assert told(wide)[-2:] == [
         "staff gains 10.99.0.20 (payroll)",
         "staff gains any except 10.99.0.0/24 (office)",

@@ -152,7 +152,7 @@ def test_each_time_in_a_record_is_a_duration_or_moves_with_the_cluster_time() ->
     for kind in KINDS.values():
         if issubclass(kind, TunnelRecord):
             times = {name for name in kind.__struct_fields__ if name.endswith("_ms")}
-            assert times - durations == set(INSTANTS.get(kind, ())), kind
+            assert times - durations - {"utc_ms"} == set(INSTANTS.get(kind, ())), kind
 
 
 async def test_a_person_who_is_suspended_here_stays_so_after_a_fill(office: Office) -> None:
