@@ -23,7 +23,7 @@ class CalendarPhase(StrEnum):
 class Calendar(TunnelRecord, frozen=True):
     """The VPN's expiries have the dates that follow if the cluster time `time_ms` is `utc_ms`."""
 
-    stored = Stored("calendar", type_byte=114, level=12, key=(), restore=Restore.FILL)
+    stored = Stored("calendar", type_byte=145, level=12, key=(), restore=Restore.FILL)
 
     time_ms: int
     utc_ms: int
