@@ -1,5 +1,6 @@
 """The cluster of docs/start/fleet.md on Debian machines, and the faults of its leader."""
 
+import shlex
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -11,6 +12,8 @@ from tests.lab.procedures import MANUAL, YAML, append, first_config, join
 from tests.lab.site import Site
 from tests.manual.pages import Block, blocks, commands
 
+PAGE = "docs/start/fleet.md"
+HOSTS = ("web-1", "web-2", "web-3")
 INSTALL = "apt-get install --yes --no-install-recommends openssh-client openssh-server"
 PLANNED = (faults.switchover, faults.stop)
 CRASHES = (faults.kill, faults.power_loss)
@@ -19,7 +22,7 @@ CRASHES = (faults.kill, faults.power_loss)
 @contextmanager
 def formed(debian: str, image: Path, raft: dict[str, str]) -> Iterator[Site]:
     """Yield three nodes without services, formed by the first three blocks of the page."""
-    config, init, *_ = blocks("docs/start/fleet.md")
+    config, init, *_ = blocks(PAGE)
     with_ssh = Path(f"{with_packages(debian, 'ssh', INSTALL)}:{image}")
     with scratch() as directory, Site(directory, nspawn(with_ssh), network=MANUAL) as site:
         first, *others = site.machines
@@ -43,6 +46,23 @@ def add_outsiders(site: Site, *names: str) -> list[NspawnMachine]:
     for machine in outsiders:
         site.machines.remove(machine)
     return outsiders
+
+
+def add_fleet(site: Site, page: str = PAGE) -> list[NspawnMachine]:
+    """Boot the hosts, on which the first node can log in as `deploy`, and follow the page."""
+    first = site.machines[0]
+    hosts = add_outsiders(site, *HOSTS)
+    first.run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", "/root/.ssh/id_ed25519")
+    key = (first.root / "root/.ssh/id_ed25519.pub").read_text()
+    allow = f"mkdir .ssh; printf %s {shlex.quote(key)} >.ssh/authorized_keys; touch begun"
+    for host in hosts:
+        host.run("sh", "-ec", "rm /etc/ssh/ssh_host_*; ssh-keygen -A; systemctl restart ssh")
+        host.run("useradd", "--create-home", "--shell=/bin/bash", "deploy")
+        host.run("runuser", "--login", "deploy", "--command", allow)
+    first.run("sh", "-c", f"ssh-keyscan {' '.join(HOSTS)} >/root/.ssh/known_hosts")
+    for block in blocks(page)[3:]:
+        follow(first, block)
+    return hosts
 
 
 def follow(machine: NspawnMachine, block: Block, text: str | None = None) -> None:

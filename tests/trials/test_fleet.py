@@ -16,20 +16,17 @@ import pytest
 from tests.lab import faults
 from tests.lab.machines.nspawn import NspawnMachine
 from tests.lab.site import Site
-from tests.manual.pages import blocks
 from tests.trials.fleet_pages import (
     CRASHES,
+    HOSTS,
     PLANNED,
-    add_outsiders,
-    follow,
+    add_fleet,
     formed,
     strike,
     tasks_of,
 )
 from tests.waiting import at_leisure
 
-PAGE = "docs/start/fleet.md"
-HOSTS = ("web-1", "web-2", "web-3")
 FAULTS = (*PLANNED, *CRASHES)
 COMMANDS_PER_FAULT = 50
 CONCURRENCY = 8
@@ -47,20 +44,7 @@ def site(debian, image, timeouts):
 
 @pytest.fixture(scope="module")
 def hosts(site: Site) -> list[NspawnMachine]:
-    """The operator, at the first node, can log in there as `deploy`, and has followed the page."""
-    first = site.machines[0]
-    hosts = add_outsiders(site, *HOSTS)
-    first.run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", "/root/.ssh/id_ed25519")
-    key = (first.root / "root/.ssh/id_ed25519.pub").read_text()
-    allow = f"mkdir .ssh; printf %s {shlex.quote(key)} >.ssh/authorized_keys; touch begun"
-    for host in hosts:
-        host.run("sh", "-ec", "rm /etc/ssh/ssh_host_*; ssh-keygen -A; systemctl restart ssh")
-        host.run("useradd", "--create-home", "--shell=/bin/bash", "deploy")
-        host.run("runuser", "--login", "deploy", "--command", allow)
-    first.run("sh", "-c", f"ssh-keyscan {' '.join(HOSTS)} >/root/.ssh/known_hosts")
-    for block in blocks(PAGE)[3:]:
-        follow(first, block)
-    return hosts
+    return add_fleet(site, "docs/start/fleet.md")
 
 
 @pytest.fixture(scope="module")

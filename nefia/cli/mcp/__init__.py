@@ -1,6 +1,7 @@
 """`nefia mcp serve`: the cluster as MCP tools for AI agents.
 
-`tools` has the tools, `models` their schemas, `server` the MCP server, and `runbook` its prompt.
+`tools` has the tools that stand for one action, and `models` their schemas. `commands` has the
+tools for a fleet, and `reports` their answers. `server` is the server, and `runbook` its prompt.
 """
 
 from importlib.util import find_spec
@@ -9,7 +10,9 @@ from typing import Literal
 import click
 
 from nefia.base.errors import NotFound
+from nefia.cli.completion import queue_names
 from nefia.cli.framework import Group, Setup, pass_setup
+lazy from nefia.api.queue import OWN_QUEUE_PREFIX
 
 
 @click.group(cls=Group)
@@ -31,6 +34,15 @@ def mcp() -> None:
     help="Also offer tunnel.add, with which the agent lets a person's device into the VPN.",
 )
 @click.option(
+    "--command-queue",
+    "command_queues",
+    multiple=True,
+    metavar="QUEUE",
+    shell_complete=queue_names,
+    help="Also offer the tools that run any command on the hosts of this queue, whose worker is "
+    "`queue work --ssh`. Repeat it for several queues. --read-only overrides it.",
+)
+@click.option(
     "--tool-names",
     "names",
     type=click.Choice(["dotted", "underscore"]),
@@ -44,9 +56,14 @@ def serve(
     read_only: bool,
     no_membership: bool,
     adds_devices: bool,
+    command_queues: tuple[str, ...],
     names: Literal["dotted", "underscore"],
 ) -> None:
     """Run an MCP server on stdin and stdout, whose tools query and manage the cluster."""
+    if any(not name or name.startswith(OWN_QUEUE_PREFIX) for name in command_queues):
+        raise click.UsageError(
+            f"--command-queue must not be empty or begin with {OWN_QUEUE_PREFIX}."
+        )
     if find_spec("mcp") is None:
         raise NotFound(
             "nefia was installed without MCP support",
@@ -62,6 +79,7 @@ def serve(
             read_only=read_only,
             no_membership=no_membership,
             adds_devices=adds_devices,
+            command_queues=tuple(dict.fromkeys(command_queues)),
             names=names,
         )
     )

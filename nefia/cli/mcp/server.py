@@ -1,17 +1,19 @@
 """The MCP server on stdio: registers the tools, and reports their errors to the agent."""
 
 import signal
-from collections.abc import Callable, Container
+from collections.abc import Awaitable, Callable, Container, Iterator, Sequence
 from functools import partial
+from types import MethodType
 from typing import Any, get_args
 
 import trio
 from mcp.server.mcpserver import Context, MCPServer
 from mcp.server.mcpserver.exceptions import ResourceError, ToolError
 from mcp.server.mcpserver.tools import Tool as RegisteredTool
-from mcp_types import CallToolResult, InputRequiredResult, TextContent
+from mcp.shared.exceptions import MCPError
+from mcp_types import INVALID_PARAMS, CallToolResult, InputRequiredResult, TextContent
 from msgspec import to_builtins
-from pydantic import ValidationError
+from pydantic import BaseModel, ValidationError
 
 from nefia import __version__
 from nefia.api.cluster import GetMembers, GetStatus
@@ -26,6 +28,7 @@ from nefia.base.errors import (
     UnknownAction,
 )
 from nefia.base.text import without_controls
+from nefia.cli.mcp.commands import COMMAND_TOOLS, Commands, CommandTool
 from nefia.cli.mcp.models import Answer, Verdict
 from nefia.cli.mcp.runbook import instructions, runbook
 from nefia.cli.mcp.tools import (
@@ -44,6 +47,8 @@ _CORRECTIONS = {
     Conflict.code: "look at the current state, and call again only if the change is still needed",
 }
 """The next step after an error that has no hint, and that an agent can deal with by itself."""
+_REPEAT = "repeat the call with the same arguments, which does nothing twice"
+"""The next step of an idempotent tool after an unknown outcome."""
 
 
 class Server(MCPServer[Any]):
@@ -52,33 +57,38 @@ class Server(MCPServer[Any]):
     async def call_tool(
         self, name: str, arguments: dict[str, Any], context: Context[Any, Any] | None = None
     ) -> CallToolResult | InputRequiredResult:
-        """Call a tool. ToolError is raised only for a bug in nefia."""
+        """Call a tool. Raises MCPError for an unknown name, and ToolError for a bug in nefia."""
         offered = {tool.name: tool for tool in await self.list_tools()}
         if name not in offered:
-            return _error_result(_no_such_tool(name))
-        parameters = offered[name].input_schema["properties"]
-        unused = {each for each in parameters if not arguments.get(each)}
+            return _refusal_of(name)
+        tool = offered[name]
+        unused = {each for each in tool.input_schema["properties"] if not arguments.get(each)}
+        is_idempotent = bool(tool.annotations and tool.annotations.idempotent_hint)
         try:
             return await super().call_tool(name, arguments, context)
         except NefiaError as error:
-            return _error_result(error, unused)
+            return _error_result(error, unused, is_idempotent)
         except ToolError as error:
             match error.__cause__:
                 case NefiaError() as cause:
-                    return _error_result(cause, unused)
+                    return _error_result(cause, unused, is_idempotent)
                 case ValidationError() as cause:
                     return _error_result(_invalid_arguments(cause))
             raise
 
 
-def _no_such_tool(name: str) -> NefiaError:
-    if any(name == tool_name(tool.name, names) for tool in TOOLS for names in get_args(ToolNames)):
-        return Permission(
-            f"{name} is not available: this server runs with --read-only or --no-membership, or "
-            "without --add-devices, or uses other tool names",
-            hint="list the tools, and ask the operator for anything that they cannot do",
-        )
-    return UnknownAction(f"there is no tool {name!r}", hint="list the tools")
+def _refusal_of(name: str) -> CallToolResult:
+    """Refuse a tool that is withheld. For one that nefia lacks, MCP asks for a protocol error."""
+    known = [tool.name for tool in TOOLS] + [tool.name for tool in COMMAND_TOOLS]
+    if name not in {tool_name(each, names) for each in known for names in get_args(ToolNames)}:
+        unknown = UnknownAction(f"there is no tool {name!r}", hint="list the tools")
+        raise MCPError(code=INVALID_PARAMS, message=error_text(unknown))
+    withheld = Permission(
+        f"{name} is not available: this server runs with --read-only or --no-membership, or "
+        "without --add-devices or --command-queue, or uses other tool names",
+        hint="list the tools, and ask the operator for anything that they cannot do",
+    )
+    return _error_result(withheld)
 
 
 def _invalid_arguments(error: ValidationError) -> InvalidArgument:
@@ -88,9 +98,11 @@ def _invalid_arguments(error: ValidationError) -> InvalidArgument:
     return InvalidArgument("; ".join(mistakes), hint="see the tool's input schema")
 
 
-def _error_result(error: NefiaError, unused: Container[str] = ()) -> CallToolResult:
+def _error_result(
+    error: NefiaError, unused: Container[str] = (), is_idempotent: bool = False
+) -> CallToolResult:
     """`unused` has the tool's parameters that the call has not set."""
-    text = error_text(error)
+    text = error_text(error, _REPEAT if is_idempotent and error.changed == "unknown" else "")
     if error.code == NotLeader.code and "forward" in unused:
         text += ", or repeat it here with forward=true"
     if error.code == NoLeader.code and "local" in unused:
@@ -105,36 +117,60 @@ def build(
     names: ToolNames,
     no_membership: bool = False,
     adds_devices: bool = False,
+    command_queues: Sequence[str] = (),
 ) -> Server:
     """Build the server. The tools that the options forbid are hidden and refused."""
     gateway = DaemonGateway(admin, read_only, no_membership, adds_devices)
-    listed = [tool for tool in TOOLS if not gateway.forbidding_option(tool.declared)]
     named = partial(tool_name, names=names)
+    tools = [
+        _registered(tool, tool.function(gateway), named(tool.name), tool.description)
+        for tool in TOOLS
+        if not gateway.forbidding_option(tool.declared)
+    ]
+    runs_commands = bool(command_queues) and not read_only
+    if runs_commands:
+        tools += _command_tools(gateway, command_queues, named)
     server = Server(
         "nefia",
         title="nefia cluster",
-        instructions=instructions(named),
+        instructions=instructions(named, runs_commands=runs_commands),
         version=__version__,
         log_level="WARNING",
-        tools=[_registered(tool, gateway, named(tool.name)) for tool in listed],
+        tools=tools,
+        subscriptions=False,  # The tools never change, and the resource announces no change.
     )
     _add_resource_and_prompt(server, gateway, named)
     return server
 
 
-def _registered(tool: Tool, gateway: DaemonGateway, name: str) -> RegisteredTool:
+def _command_tools(
+    gateway: DaemonGateway, queues: Sequence[str], named: Callable[[str], str]
+) -> Iterator[RegisteredTool]:
+    commands = Commands(gateway, queues)
+    names = {tool.method.__name__: named(tool.name) for tool in COMMAND_TOOLS}
+    for tool in COMMAND_TOOLS:
+        description = tool.description.format(queues=", ".join(queues), **names)
+        yield _registered(tool, MethodType(tool.method, commands), named(tool.name), description)
+
+
+def _registered(
+    tool: Tool | CommandTool,
+    function: Callable[..., Awaitable[BaseModel]],
+    name: str,
+    description: str,
+) -> RegisteredTool:
+    """A tool that changes something refuses unknown arguments, such as a misspelt `dry_run`.
+
+    One that only reads ignores them, since n8n adds some of its own to every call.
+    """
     registered = RegisteredTool.from_function(
-        tool.function(gateway),
-        name=name,
-        title=tool.title,
-        description=tool.description,
-        annotations=tool.annotations,
+        function, name=name, title=tool.title, description=description, annotations=tool.annotations
     )
-    # A misspelt dry_run must not be ignored.
-    arguments = registered.fn_metadata.arg_model
-    arguments.model_config["extra"] = "forbid"
-    arguments.model_rebuild(force=True)
-    registered.parameters = arguments.model_json_schema(by_alias=True)
+    if not tool.annotations.read_only_hint:
+        arguments = registered.fn_metadata.arg_model
+        arguments.model_config["extra"] = "forbid"
+        arguments.model_rebuild(force=True)
+        registered.parameters["additionalProperties"] = False
     return registered
 
 
@@ -174,7 +210,7 @@ class _ClusterView(Answer):
     members: dict[str, Any] | None
 
 
-def error_text(error: NefiaError) -> str:
+def error_text(error: NefiaError, step: str = "") -> str:
     """Format the code, the message, whether anything changed, and the next step, a line each.
 
     It is not structured content, since clients check that against the tool's output schema even for
@@ -182,8 +218,8 @@ def error_text(error: NefiaError) -> str:
     """
     lines = [f"{error.code}: {error.message}", f"changed: {str(error.changed).lower()}"]
     lines += [f"{name}: {value}" for name, value in error.details.items() if value is not None]
-    step = next_step(error, for_agents=True) or _CORRECTIONS.get(error.code, "tell the operator")
-    lines.append(f"next: {step}")
+    step = step or next_step(error, for_agents=True)
+    lines.append(f"next: {step or _CORRECTIONS.get(error.code, 'tell the operator')}")
     # Text that an error quotes must not be able to add a line.
     return "\n".join(without_controls(line).replace("\n", " ") for line in lines)
 

@@ -18,7 +18,8 @@ from nefia.api.members import Transferred
 from nefia.api.status import Status
 from nefia.base.errors import NefiaError, Permission
 from nefia.cli.mcp import models
-from nefia.client.admin_client import Answer, CallOptions
+from nefia.client.admin_client import Answer, CallOptions, new_request_id
+from nefia.client.attempts import RETRY_SECONDS, Attempts, pauses
 from nefia.diagnosis.verdict import Verdict, ask_verdict
 
 MAX_CALLS_AT_ONCE = 8
@@ -29,6 +30,8 @@ DEFAULT_LINES = 50
 """Enough of a service's output for a traceback."""
 READ_SECONDS = 5.0
 CHANGE_SECONDS = 30.0
+FAILOVER_SECONDS = 20.0
+"""How long a request that may be repeated waits for the next leader."""
 SLOW_SECONDS = 150.0
 """Longer than the most that the leader takes to add a node and let it catch up."""
 
@@ -72,6 +75,19 @@ class DaemonGateway:
         seconds = READ_SECONDS if request.reads_only else CHANGE_SECONDS
         options.setdefault("timeout", SLOW_SECONDS if request.is_slow else seconds)
         return await self._in_thread(partial(self.admin.answer, request, **options))
+
+    async def ask_through_failover[R](self, request: Request[R]) -> Answer[R]:
+        """Like `ask`, but wait out a failover. A change keeps its id, so it happens once."""
+        options: CallOptions = {} if request.reads_only else {"request_id": new_request_id()}
+        attempts = Attempts(request)
+        deadline = trio.current_time() + FAILOVER_SECONDS
+        pause = pauses(RETRY_SECONDS)
+        while True:
+            try:
+                return await self.ask(request, **options)
+            except NefiaError as error:
+                attempts.raise_if_final(error, is_last=trio.current_time() > deadline)
+            await trio.sleep(next(pause))
 
     async def verdict(self, status: Status) -> Verdict:
         return await self._in_thread(partial(ask_verdict, self.admin, status))
@@ -143,7 +159,7 @@ _STANDBY = (
     "only the leader runs services, so on a follower, `stopped` with `wanted: true` is normal"
 )
 
-_TaskId: TypeAlias = Annotated[
+TaskId: TypeAlias = Annotated[
     str,
     BeforeValidator(_digits, json_schema_input_type=str | int),
     Field(description="The id of the task, as a string or a number."),
@@ -348,18 +364,20 @@ TOOLS = (
         queue.QueueGet,
         models.OneTask,
         ("id",),
-        redefines={"id": (_TaskId, ...)},
+        redefines={"id": (TaskId, ...)},
     ),
     Tool(
         "queue.retry",
         "Retry a task",
-        "Requeue a dead or cancelled task, so that a worker runs it again.\n\nThe cluster's "
-        "history has no events about tasks, so tell the operator which task you have retried.",
+        "Requeue a dead or cancelled task, so that a worker runs it again.\n\nA command that has "
+        "run and failed is `done`, and needs the tool that runs failed commands again, if the "
+        "operator has offered it. The cluster's history has no events about tasks, so tell the "
+        "operator which task you have retried.",
         queue.QueueRetry,
         models.OneTask,
         ("id",),
         DESTROYS,
-        redefines={"id": (_TaskId, ...)},
+        redefines={"id": (TaskId, ...)},
     ),
     Tool(
         "session.list",

@@ -150,14 +150,14 @@ def _requeue(setup: Setup, task: api.Task, in_place: bool) -> tuple[api.Task, bo
     if task.state != "done":
         retry = api.QueueRetry(task.id, in_place)
         return through_failover(setup, retry, request_id).result.task, True
-    pushed = through_failover(setup, _copy_of(task), request_id).result
+    pushed = through_failover(setup, copy_of(task), request_id).result
     if pushed.task.state in ("dead", "cancelled"):
         return _requeue(setup, pushed.task, in_place)
     return pushed.task, pushed.changed
 
 
-def _copy_of(task: api.Task) -> api.QueuePush:
-    """Return the push that repeats a done task as a new task, so that the old result stays.
+def copy_of(task: api.Task) -> api.QueuePush:
+    """Return the push that repeats a finished task as a new task, so that the old result stays.
 
     The key names the old task, so two people who retry it get the same copy.
     """

@@ -6,9 +6,10 @@ from typing import Any
 
 import pytest
 from attrs import define, field
+from jsonschema import Draft202012Validator
 from mcp.client import Client
 from mcp.shared.exceptions import MCPError
-from mcp_types import CallToolResult, TextContent, Tool
+from mcp_types import INVALID_PARAMS, CallToolResult, TextContent, Tool
 from msgspec import to_builtins
 
 from nefia.api.cluster import Init, ServiceRestart
@@ -36,7 +37,7 @@ from nefia.cli.mcp.tools import TOOLS, DaemonGateway, ToolNames
 from nefia.client.admin_client import Answer
 from nefia.diagnosis.verdict import verdict_of
 from tests.cli.fake_daemon import TASK, FakeDaemon
-from tests.cli.mcp.tools import MEMBERSHIP, MENDING, OF_PEOPLE, READING
+from tests.cli.mcp.tools import MEMBERSHIP, MENDING, OF_COMMANDS, OF_PEOPLE, READING
 from tests.diagnosis.statuses import BOTH, FAILED, LEADING, WARNING, sent, status
 
 CHANGING = MEMBERSHIP | MENDING | OF_PEOPLE
@@ -107,7 +108,7 @@ async def test_the_tools_describe_themselves() -> None:
         assert tool.description
         assert tool.annotations is not None
         assert tool.annotations.read_only_hint == (name in READING)
-        assert tool.input_schema["additionalProperties"] is False
+        assert tool.input_schema.get("additionalProperties", True) is (name in READING)
         assert tool.output_schema is not None
         assert tool.output_schema["type"] == "object"
     destructive = {
@@ -397,9 +398,46 @@ async def test_faulty_arguments_change_nothing(arguments: dict[str, Any], what: 
     assert admin.asked == []
 
 
-async def test_an_unknown_tool() -> None:
-    result = await call(server_of(FakeAdmin({})), "destroy")
-    assert text_of(result).startswith("unknown_action: there is no tool 'nefia.cluster.destroy'")
+async def test_a_tool_that_only_reads_ignores_what_n8n_adds() -> None:
+    added = {"sessionId": "1", "action": "sendMessage", "chatInput": "hi", "toolCallId": "2"}
+    admin = FakeAdmin({"queue_get": {"task": TASK}, "status": STATUS})
+    assert not (await use(admin, "queue.show", id="1", **added)).is_error
+    assert admin.asked == [("queue_get", {"id": "1"})]
+    assert not (await use(admin, "cluster.status", **added)).is_error
+
+
+async def test_an_unknown_tool_is_a_protocol_error() -> None:
+    async with Client(server_of(FakeAdmin({}))) as client:
+        with pytest.raises(MCPError, match=r"^unknown_action: .*nefia\.destroy") as raised:
+            await client.call_tool("nefia.destroy", {})
+    assert raised.value.code == INVALID_PARAMS
+
+
+@pytest.mark.parametrize("mode", ["legacy", "2026-07-28", "auto"])
+@pytest.mark.parametrize("names", ["dotted", "underscore"])
+@pytest.mark.release
+async def test_the_tools_follow_the_specification(mode, names) -> None:
+    server = build(
+        FakeAdmin({}), read_only=False, names=names, adds_devices=True, command_queues=["fleet"]
+    )
+    async with Client(server, mode=mode) as client:
+        tools = (await client.list_tools()).tools
+    offered = {tool.name for tool in tools}
+    assert len(offered) == len(tools) == len(TOOLS) + len(OF_COMMANDS)
+    for tool in tools:
+        assert re.fullmatch(r"[A-Za-z0-9_.-]{1,64}", tool.name)
+        assert set(re.findall(r"nefia[._][\w.]*\w", tool.description)) <= offered
+        for schema in (tool.input_schema, tool.output_schema):
+            Draft202012Validator.check_schema(schema)
+            assert schema["type"] == "object"
+        assert all(each["description"] for each in tool.input_schema["properties"].values())
+
+
+async def test_it_promises_no_notifications() -> None:
+    async with Client(server_of(FakeAdmin({}))) as client:
+        offers = client.server_capabilities
+    assert not offers.resources.subscribe
+    assert not offers.tools.list_changed
 
 
 class TestReadOnly:

@@ -18,3 +18,4 @@ READING = {
 MENDING = {"nefia.cluster.transfer_leader", "nefia.service.restart", "nefia.queue.retry"}
 OF_PEOPLE = {"nefia.person.rename", "nefia.person.delete"}
 MEMBERSHIP = {"nefia.cluster.init", "nefia.cluster.add_peer", "nefia.cluster.remove_peer"}
+OF_COMMANDS = {f"nefia.command.{each}" for each in ("run", "wait", "output", "cancel", "retry")}
