@@ -80,7 +80,9 @@ class VersionTrial(Struct):
     version: int
     """The number of the version."""
     state: str
-    """`on_trial`, `good`, `failed`, or `superseded` if another push has cut its trial short."""
+    """`on_trial`, `good`, `failed`, or `superseded` if another push has cut its trial short. It
+    is `untried` while an operator has stopped all services that it changes, and `partly_tried` if
+    the others among them have passed."""
     services: list[str]
     """The services on which it is tried."""
     error: str = ""
@@ -89,6 +91,8 @@ class VersionTrial(Struct):
     """Why the cluster has not gone back after the failure."""
     reverted_to: int | None = None
     """If the cluster has gone back, the good version whose files the next version has."""
+    stopped: list[str] = []
+    """The changed services on which it was not tried, since an operator has stopped them."""
 
 
 class Trials(ReadResult):

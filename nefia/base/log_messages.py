@@ -22,6 +22,7 @@ MESSAGES = {
     "push_not_installed": "Could not install the pushed configuration; retrying.",
     "push_repeats_version": "A member may lack the newest push, so a new version is pushed.",
     "version_good": "The pushed version has passed its trial.",
+    "version_untried": "The pushed version is tried on these stopped services at their start.",
     "version_failed": "The pushed version has failed its trial, and stays in force.",
     "version_reverted": "The pushed version has failed its trial, so the last good one returns.",
     "versions_not_fetched": "Could not fetch a member's kept versions; retrying.",

@@ -21,6 +21,7 @@ from nefia.services.service_history import ServiceHistory
 from nefia.services.supervised import Supervised
 from nefia.services.supervisor import Supervisor
 from nefia.state.cluster.placement import AUTO_FAILURES
+from nefia.state.records.trials import OPEN
 
 MAX_PENDING_EVENTS = 64
 """The most service events that may wait for the history. Beyond that, the oldest are dropped."""
@@ -73,9 +74,9 @@ class Reports:
         that still run here, since on the next node they would wait for this one.
         """
         trial = self._node.replica.applier.machine.trials.current
-        if trial is None or each.name not in trial.services:
+        if trial is None or each.name not in trial.pending:
             return False
-        return trial.state == "on_trial" or (trial.state == "failed" and not each.has_run)
+        return trial.state in OPEN or (trial.state == "failed" and not each.has_run)
 
     def _on_failure_of(self, each: Supervised) -> str:
         if not each.is_vital and each.companion_of is None:

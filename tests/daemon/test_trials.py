@@ -7,9 +7,10 @@ import pytest
 import trio
 
 from nefia.api.history import ConditionBegan
-from nefia.base.errors import EXIT_REVERTED
+from nefia.base.errors import EXIT_REVERTED, EXIT_UNKNOWN_OUTCOME
 from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.node.replication.replica import Replica
+from nefia.provisioning.push.judge import STEADY_SECONDS
 from nefia.provisioning.push.trials import TrialKeeper
 from nefia.state.cluster.events import decode_detail
 from nefia.state.cluster.statements import encode_statement
@@ -269,3 +270,59 @@ async def test_the_dates_that_a_deployment_gives_its_files_decide_nothing():
         for name in ("dns.sh", "web.sh"):
             os.utime(standby.directory / name, (0, 0))
         assert (await site.config(standby, "push", "--yes")).exit_code == 0
+
+
+async def test_a_version_is_not_good_until_its_stopped_service_has_run():
+    async with deployments() as site:
+        leader, standby, _ = site.members
+        await leader.ask("service_stop", name="web")
+        pushed = await site.deploy(standby, "good 2")
+        assert pushed.exit_code == EXIT_UNKNOWN_OUTCOME
+        assert "nefia service start web" in pushed.stderr
+        await trio.sleep(2 * STEADY_SECONDS)
+        assert await site.results(standby) == {1: "good", 2: "untried"}
+        assert (await site.config(standby, "push", "--yes")).exit_code == EXIT_UNKNOWN_OUTCOME
+
+        await leader.ask("service_start", name="web")
+        assert (await site.config(standby, "push", "--yes")).exit_code == 0
+        assert await site.results(standby) == {1: "good", 2: "good"}
+
+
+@pytest.mark.release
+async def test_a_bad_start_goes_back_past_all_versions_that_have_never_run():
+    async with deployments() as site:
+        leader, standby, _ = site.members
+        await leader.ask("service_stop", name="web")
+        for script in ("exits 2", "exits 3"):
+            assert (await site.deploy(standby, script)).exit_code == EXIT_UNKNOWN_OUTCOME
+
+        await leader.ask("service_start", name="web")
+        await soon(lambda: site.serving() == FIRST)
+        assert (await site.results(standby))[3] == "failed"
+
+
+@pytest.mark.release
+async def test_a_partly_tried_version_is_a_way_back_and_is_never_undone():
+    async with deployments(web={"on_failure": "retry"}) as site:
+        leader, standby, _ = site.members
+        await leader.ask("service_stop", name="web")
+        site.edit(standby, "web", "exits 2")
+        pushed = await site.deploy(standby, "good 2", name="dns")
+        assert pushed.exit_code == 0
+        assert "nefia service start web" in pushed.stderr
+
+        assert (await site.deploy(standby, "exits 3", name="dns")).exit_code == EXIT_REVERTED
+        assert site.serving() == {"dns": "good 2"}
+
+        assert (await site.deploy(standby, "good 5", name="dns")).exit_code == 0
+        await leader.ask("service_start", name="web")
+        await soon(lambda: "version_failed" in site.codes(leader))
+        assert site.serving() == {"dns": "good 5"}
+        results = await site.results(standby)
+        assert results == {
+            1: "good",
+            2: "partly_tried",
+            3: "failed",
+            4: "partly_tried",
+            5: "failed",
+        }

@@ -220,7 +220,7 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
         3, 1_790_000_000, b"d", b"s", ("web",), wire_records.FALLBACK, "why", True, ("web",)
     ),
     c.NotePreparation(3, "web"),
-    c.EndTrial(3, "exit code 1", "a secret differs"),
+    c.EndTrial(3, "exit code 1", "a secret differs", ("jobs",), True),
     c.NoteMigration(3, "web"),
     c.BeginSchedule("backup", "30 4 * * * UTC", 1_790_000_000),
     c.PushRun("backup", "30 4 * * * UTC", 1_790_000_000, 1_790_051_400, 2, True, 60_000, 3),

@@ -59,7 +59,8 @@ def history(setup: Setup) -> None:
 
     These are the last ten pushes and what they have overwritten: 0 is the state before the first
     push, and 3.1 is version 3 with local edits. RESULT says whether a version is good, has failed,
-    is on trial, or was superseded during its trial. Only that column needs the daemon.
+    is on trial, was superseded during its trial, or is untried or partly tried since its services
+    are stopped. Only that column needs the daemon.
     """
     kept = _history(setup, load_leniently(setup))
     trials = _trials(setup)

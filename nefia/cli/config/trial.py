@@ -20,6 +20,7 @@ from nefia.cli.framework import Setup, with_retries
 from nefia.cli.output import note
 from nefia.client.attempts import TRANSIENT
 lazy from nefia.provisioning.push.judge import Judge, awaited_among
+lazy from nefia.state.records.trials import SERVED
 
 POLL_SECONDS = 0.4
 """It is shorter than the back-off after a failure."""
@@ -44,18 +45,38 @@ def states_of(trials: dict[int, VersionTrial]) -> dict[int, str]:
     return {version: each.state for version, each in trials.items()}
 
 
-def await_good(setup: Setup, version: int) -> None:
-    """Wait until the version is good. Raises NefiaError, once it is known what runs instead."""
+def await_good(setup: Setup, version: int) -> bool:
+    """Wait until the version serves, and return whether it is good in all its services.
+
+    Raises NefiaError, once it is known what runs instead.
+    """
     trial = _await_verdict(setup, version)
-    if trial is None or trial.state == "good":
-        return
+    if trial is None:
+        return True
     if trial.state == "superseded":
         raise Conflict(
             f"another push has replaced version {version} during its trial",
             changed=True,
             hint="see nefia config history",
         )
-    report_failure(setup, trial)
+    if trial.state == "failed":
+        report_failure(setup, trial)
+    if trial.stopped:
+        _report_stopped(version, trial.stopped, has_run=trial.state in SERVED)
+    return trial.state == "good"
+
+
+def _report_stopped(version: int, stopped: Sequence[str], *, has_run: bool) -> None:
+    """Raise OutcomeUnknown if none of the changed services has run."""
+    why = f"an operator has stopped {listed(stopped)}"
+    start = f"nefia service start {stopped[0]}"
+    if not has_run:
+        raise OutcomeUnknown(
+            f"version {version} is installed, but has not run, since {why}",
+            changed=True,
+            hint=f"to try it, run {start}",
+        )
+    note(f"Version {version} serves, but is only partly tried, since {why}. Next: {start}.")
 
 
 def report_failure(setup: Setup, trial: VersionTrial, *, changed: bool = True) -> NoReturn:
@@ -76,9 +97,14 @@ def report_failure(setup: Setup, trial: VersionTrial, *, changed: bool = True) -
     if not changed:
         hint += ". To push this node's files as they are, add --force"
     fallback = _await_verdict(setup, version + 1)
-    if fallback and fallback.state == "good":
+    if fallback and fallback.state in SERVED:
         raise Reverted(f"{failure}, and serves", changed=changed, hint=hint)
-    fate = f"has failed too: {fallback.error}" if fallback and fallback.error else "was replaced"
+    if fallback and fallback.error:
+        fate = f"has failed too: {fallback.error}"
+    elif fallback and fallback.stopped:
+        fate = f"an operator has stopped {listed(fallback.stopped)}"
+    else:
+        fate = "was replaced"
     raise ServiceFailed(f"{failure}, but {fate}", changed=changed, hint=hint)
 
 
@@ -116,6 +142,8 @@ def await_running(setup: Setup, pushed: Pushed) -> None:
             pushed.version, "failed", pushed.services, verdict.error, OLDER_MEMBER
         )
         report_failure(setup, failed)
+    if verdict.stopped:
+        _report_stopped(pushed.version, verdict.stopped, has_run=verdict.has_run)
 
 
 def _leaders_services(setup: Setup, version: int) -> Sequence[ServiceStatus]:

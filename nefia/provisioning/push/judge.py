@@ -1,7 +1,8 @@
 """Decides whether a version has passed its trial, from the status of the services. It is pure.
 
 A version passes once each service that it has changed is ready, and has stayed so for a while. It
-fails at the first failure of one of them, or if they get nowhere.
+fails at the first failure of one of them, or if they get nowhere. A service that an operator has
+stopped neither passes nor fails.
 """
 
 import math
@@ -23,7 +24,11 @@ An example is a service whose interface is down, or a container that keeps crash
 @frozen
 class Verdict:
     error: str = ""
-    """Why the version has failed, or "" if it is good."""
+    """Why the version has failed, or ""."""
+    stopped: tuple[str, ...] = ()
+    """The changed services that were not tried. Without any, and without an error, it is good."""
+    has_run: bool = False
+    """A changed service has passed."""
 
 
 class Judge:
@@ -44,10 +49,12 @@ class Judge:
 
     def see(self, services: Sequence[ServiceStatus], now: float) -> Verdict | None:
         """Take the leader's services, and return the verdict if there is one by now."""
-        # A removed service is listed until it is gone. An operator may have stopped another.
-        tried = [each for each in services if each.name in self._changed and each.wanted]
+        # A removed service is listed until it is gone.
+        changed = [each for each in services if each.name in self._changed]
+        tried = [each for each in changed if each.wanted]
+        stopped = tuple(dict.fromkeys(each.name for each in changed if not each.wanted))
         if not tried:
-            return Verdict()
+            return Verdict(stopped=stopped)
         if errors := [f"{it.name}: {why}" for it in tried if (why := _failure(it, self._fatal))]:
             return Verdict("; ".join(errors))
         if awaited := awaited_among(tried):
@@ -56,7 +63,9 @@ class Judge:
         # A service may have restarted between two looks.
         last_start = now - min(each.since_ms for each in tried) / 1000
         self._ready_since = max(min(self._ready_since, now), last_start)
-        return Verdict() if now >= self._ready_since + STEADY_SECONDS else None
+        if now < self._ready_since + STEADY_SECONDS:
+            return None
+        return Verdict(stopped=stopped, has_run=True)
 
     def wait(self, now: float, *, stalled_by: str) -> Verdict | None:
         """Note that the version does not run yet. With `stalled_by`, no timeout will end that."""

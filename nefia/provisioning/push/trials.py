@@ -28,6 +28,7 @@ from nefia.provisioning.push.judge import Judge, Verdict
 from nefia.provisioning.push.receiver import Receiver
 from nefia.provisioning.push.sender import Sender
 from nefia.services.interface import NO_VERSION, Supervisable, VersionSource
+from nefia.state.cluster.placement import STOPPED
 from nefia.state.cluster.trials import TrialTable
 from nefia.state.commands import EndTrial, NoteMigration, NotePreparation
 from nefia.state.records import Refusal, Trial, trial_text
@@ -72,20 +73,29 @@ class TrialKeeper(VersionSource):
         has_begun = trio.Event()
 
         def observe() -> None:  # A task that woke for each entry would slow the writes down.
-            if replica.applier.machine.trials.open:
+            if self._due():
                 has_begun.set()
 
         replica.observers.append(observe)
         try:
-            while (trial := self._table.open) is None:
+            while (trial := self._due()) is None:
                 await has_begun.wait()
                 has_begun = trio.Event()
         finally:
             replica.observers.remove(observe)
         return trial
 
-    def _if_open(self, version: int) -> Trial | None:
+    def _due(self) -> Trial | None:
+        """Return the open trial, unless it rests until an operator starts one of its services."""
         trial = self._table.open
+        if trial and trial.stopped:
+            stopped = self._node.replica.applier.machine.service_lease.remembered(STOPPED)
+            if all(name in stopped for name in trial.stopped):
+                return None
+        return trial
+
+    def _if_due(self, version: int) -> Trial | None:
+        trial = self._due()
         return trial if trial and trial.version == version else None
 
     async def _watch(self, trial: Trial) -> Verdict | None:
@@ -96,8 +106,8 @@ class TrialKeeper(VersionSource):
         return verdict
 
     async def _judge(self, trial: Trial) -> Verdict | None:
-        judge = Judge(trial.services, is_way_back=bool(trial.replaces))
-        while self._if_open(trial.version):
+        judge = Judge(trial.pending, is_way_back=bool(trial.replaces))
+        while self._if_due(trial.version):
             if verdict := self._look(judge, trial.version):
                 return verdict
             await self._outside.sleep(LOOK_SECONDS)
@@ -134,12 +144,12 @@ class TrialKeeper(VersionSource):
     async def _conclude(self, version: int, verdict: Verdict) -> None:
         """Commit the verdict. A `before_start` may get ahead of it, so each attempt asks anew."""
         error = trial_text(verdict.error)
-        while trial := self._if_open(version):
+        while trial := self._if_due(version):
             with suppress(NefiaError):
                 stays_because = trial_text(await self._why_it_stays(trial)) if error else ""
-                outcome = await self._node.replica.change(EndTrial(version, error, stays_because))
-                if not isinstance(outcome, Refusal):
-                    _log_verdict(version, error, stays_because)
+                end = EndTrial(version, error, stays_because, verdict.stopped, verdict.has_run)
+                if not isinstance(await self._node.replica.change(end), Refusal):
+                    _log_verdict(end)
                     return
             await self._outside.sleep(RETRY_SECONDS)
 
@@ -200,7 +210,8 @@ class TrialKeeper(VersionSource):
     async def trials(self, request: ConfigTrials) -> Trials:
         if request.consistency == "linearizable":
             await self._node.replica.read()
-        return Trials([*map(_shown, self._table.in_order())])
+        due = self._due()
+        return Trials([_shown(each, is_due=each is due) for each in self._table.in_order()])
 
     def _remarks(self) -> Iterator[Remark]:
         trial = self._table.current
@@ -218,25 +229,32 @@ def _in_words(barrier: Trial) -> str:
         )
     if barrier.no_revert:
         return f"version {barrier.version} was pushed with --no-revert"
+    if barrier.stopped:
+        return f"going back would also undo what has passed of version {barrier.version}"
     return f"going back would also undo version {barrier.version}, which has passed meanwhile"
 
 
-def _log_verdict(version: int, error: str, stays_because: str) -> None:
-    if not error:
-        _log.info("version_good", version=version)
-    elif stays_because:
-        _log.error("version_failed", version=version, error=error, stays_because=stays_because)
+def _log_verdict(end: EndTrial) -> None:
+    if end.stopped:
+        _log.warning("version_untried", version=end.version, services=end.stopped)
+    elif not end.error:
+        _log.info("version_good", version=end.version)
+    elif end.stays_because:
+        _log.error(
+            "version_failed", version=end.version, error=end.error, stays_because=end.stays_because
+        )
     else:
-        _log.warning("version_reverted", version=version, error=error)
+        _log.warning("version_reverted", version=end.version, error=end.error)
 
 
-def _shown(trial: Trial) -> VersionTrial:
+def _shown(trial: Trial, *, is_due: bool) -> VersionTrial:
     has_gone_back = trial.state == "failed" and not trial.stays_because
     return VersionTrial(
         version=trial.version,
-        state=trial.state,
+        state="on_trial" if is_due else trial.state,
         services=[*trial.services],
         error=trial.error,
         stays_because=trial.stays_because if trial.state == "failed" else "",
         reverted_to=trial.fallback.to if trial.fallback and has_gone_back else None,
+        stopped=[] if is_due else [*trial.stopped],
     )

@@ -5,6 +5,9 @@ sign a version, so the push brings its *fallback* along: a signed version 7 with
 6 fails, one entry marks it as failed and makes 7 the newest version, which is then on trial too. If
 6 passes, the fallback is never used, and the next push is version 7.
 
+A service that an operator has stopped proves nothing, so the trial rests until its start. If others
+have passed meanwhile, the version is what serves, and counts as good for going back.
+
 The leader judges (`provisioning.push.trials`). The state only keeps the verdict from racing with
 the next push, or with a `before_start` that makes going back harmful.
 """
@@ -17,6 +20,7 @@ from msgspec.structs import replace
 from nefia.state.cluster.statements import StatementTable
 from nefia.state.commands import BeginTrial, EndTrial, NoteMigration, NotePreparation, PutStatement
 from nefia.state.records import MAX_TRIED_SERVICES, Outcome, Refusal, TimeOutcome, Trial
+from nefia.state.records.trials import OPEN, SERVED, TrialState
 from nefia.state.tables import Table
 
 KEPT_TRIALS = 32
@@ -32,7 +36,7 @@ def last_good(before: int, states: Mapping[int, str]) -> int:
     """
     for version in range(before - 1, 0, -1):
         is_recent = version > before - KEPT_TRIALS
-        if states.get(version) == "good" or (is_recent and version not in states):
+        if states.get(version) in SERVED or (is_recent and version not in states):
             return version
     return 0
 
@@ -58,7 +62,7 @@ class TrialTable(Table[int, Trial]):
     @property
     def open(self) -> Trial | None:
         current = self.current
-        return current if current and current.state == "on_trial" else None
+        return current if current and current.state in OPEN else None
 
     def last_good(self, before: int) -> int:
         return last_good(before, {version: it.state for version, it in self.records.items()})
@@ -73,8 +77,12 @@ class TrialTable(Table[int, Trial]):
 
     def is_unproven(self, service: str) -> bool:
         """Return whether a version since the last good one has changed the service."""
-        since_good = takewhile(lambda each: each.state != "good", self._backwards())
-        return any(service in each.services for each in since_good)
+        for each in self._backwards():
+            if each.state in SERVED:
+                return service in each.stopped
+            if service in each.services:
+                return True
+        return False
 
     def _backwards(self) -> Iterator[Trial]:
         """Yield the current trial and those before it, as far as no version lacks one."""
@@ -89,7 +97,7 @@ class TrialTable(Table[int, Trial]):
     def barrier(self, to: int) -> Trial | None:
         """Return a version since `to` behind which the cluster must not go back by itself."""
         for each in self._since(to):
-            if each.state == "good" or each.no_revert or each.prepared:
+            if each.state in SERVED or each.no_revert or each.prepared:
                 return each
         return None
 
@@ -140,10 +148,15 @@ class TrialTable(Table[int, Trial]):
         if trial is None or trial.version != command.version:
             return Refusal("conflict", f"Version {command.version} is not on trial.")
         if not command.error:
-            self.put(trial.version, replace(trial, state="good"))
+            state = _state_without_failure(trial, command)
+            self.put(trial.version, replace(trial, state=state, stopped=command.stopped))
             return TimeOutcome()
         failed = replace(
-            trial, state="failed", error=command.error, stays_because=command.stays_because
+            trial,
+            state="failed",
+            error=command.error,
+            stays_because=command.stays_because,
+            stopped=(),
         )
         if command.stays_because:
             self.put(trial.version, failed)
@@ -165,6 +178,14 @@ class TrialTable(Table[int, Trial]):
                 self.remove(version)
 
 
+def _state_without_failure(trial: Trial, verdict: EndTrial) -> TrialState:
+    if not verdict.stopped:
+        return "good"
+    if verdict.has_run or trial.state == "partly_tried":
+        return "partly_tried"
+    return "untried"
+
+
 def _to_try(changed: tuple[str, ...], before: Trial | None) -> tuple[str, ...]:
     """Return the services on which a version is tried.
 
@@ -175,7 +196,7 @@ def _to_try(changed: tuple[str, ...], before: Trial | None) -> tuple[str, ...]:
         return changed
     if before.state == "failed" and changed:
         return changed
-    return _joined(changed, before.services)
+    return _joined(changed, before.pending)
 
 
 def _to_migrate(push: BeginTrial, before: Trial | None) -> tuple[str, ...]:

@@ -63,7 +63,8 @@ class NotePreparation(Command, frozen=True, tag=141):
 
 
 class EndTrial(Command, frozen=True, tag=142):
-    """Records the leader's verdict. Without an `error`, the version is good.
+    """Records the leader's verdict. Without an `error`, the version is good, unless some of its
+    services are `stopped`. Then `has_run` says whether any other has passed.
 
     With an `error` and without `stays_because`, the fallback becomes the newest version.
     """
@@ -74,9 +75,13 @@ class EndTrial(Command, frozen=True, tag=142):
     version: int
     error: str = ""
     stays_because: str = ""
+    stopped: tuple[str, ...] = ()
+    has_run: bool = False
 
     def check(self) -> None:
-        Trial(self.version, (), error=self.error, stays_because=self.stays_because).check()
+        Trial(
+            self.version, self.stopped, error=self.error, stays_because=self.stays_because
+        ).check()
 
 
 class NoteMigration(Command, frozen=True, tag=143):

@@ -12,8 +12,15 @@ MAX_TRIED_SERVICES = 512
 """Enough for two pushes that each replace all services."""
 MAX_TRIAL_TEXT_BYTES = 4096
 
-TrialState: TypeAlias = Literal["on_trial", "good", "failed", "superseded"]
-"""A version is superseded if another was pushed during its trial."""
+TrialState: TypeAlias = Literal[
+    "on_trial", "good", "failed", "superseded", "untried", "partly_tried"
+]
+"""A version is superseded if another was pushed during its trial. It is untried if an operator has
+stopped all services that it changes, and partly tried if the others among them have passed."""
+OPEN: tuple[TrialState, ...] = ("on_trial", "untried", "partly_tried")
+"""The states in which the newest version may still get a verdict."""
+SERVED: tuple[TrialState, ...] = ("good", "partly_tried")
+"""The states of a version to which the cluster may go back, and behind which it never goes."""
 
 
 def trial_text(text: str) -> str:
@@ -60,11 +67,18 @@ class Trial(Value, Record, frozen=True):
     """If this version is a fallback, the version that has failed."""
     unmigrated: tuple[str, ...] = ()
     """The services whose `migrate` has yet to succeed with this version, or with a later one."""
+    stopped: tuple[str, ...] = ()
+    """If it is untried or partly tried, the services whose start the trial waits for."""
+
+    @property
+    def pending(self) -> tuple[str, ...]:
+        """The services that have not passed."""
+        return self.stopped or self.services
 
     def check(self) -> None:
         between("version", self.version, 1, limits.MAX_COUNTED - 1)
         between("replaces", self.replaces, 0, self.version - 1)
-        for names in (self.services, self.prepared, self.unmigrated):
+        for names in (self.services, self.prepared, self.unmigrated, self.stopped):
             between("the number of services", len(names), 0, MAX_TRIED_SERVICES)
             for name in names:
                 validation.not_empty("service", name)

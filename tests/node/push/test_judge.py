@@ -9,7 +9,7 @@ from nefia.api.remarks.units import UnitNotReloaded
 from nefia.api.services import BEFORE_START_RUNS, ServiceDetail, ServiceStatus
 from nefia.config.push.store import Version
 from nefia.node.leader_services import LeaderServices
-from nefia.provisioning.push.judge import STALLED_SECONDS, STEADY_SECONDS, Judge
+from nefia.provisioning.push.judge import STALLED_SECONDS, STEADY_SECONDS, Judge, Verdict
 from nefia.provisioning.push.trials import TrialKeeper
 
 CRASH = "No module named 'stripe'"
@@ -111,9 +111,18 @@ def test_the_failures_of_an_earlier_tenure_do_not_count():
     assert judged(lambda now: [earlier if now < 2 else service("running", now - 2)])[1] == ""
 
 
-@pytest.mark.parametrize("other", [crashed("other"), service("stopped", wanted=False)])
-def test_no_service_counts_that_is_unchanged_or_that_an_operator_has_stopped(other):
-    assert judged(lambda now: [other]) == (0, "")
+def test_no_service_counts_that_is_unchanged():
+    assert Judge(["web"]).see([crashed("other")], now=0) == Verdict()
+
+
+def test_a_service_that_an_operator_has_stopped_neither_passes_nor_fails():
+    stopped = service("stopped", wanted=False)
+    assert Judge(["web"]).see([stopped], now=0) == Verdict(stopped=("web",), has_run=False)
+
+    judge = Judge(["web", "dns"])
+    both = [stopped, service("running", name="dns")]
+    assert judge.see(both, now=0) is None
+    assert judge.see(both, now=STEADY_SECONDS) == Verdict(stopped=("web",), has_run=True)
 
 
 def test_a_witness_that_leads_for_a_moment_passes_no_version():
