@@ -12,6 +12,7 @@ import re
 import sys
 from contextlib import ExitStack
 from itertools import count
+from pathlib import Path
 from urllib.parse import urlsplit
 
 import click
@@ -38,7 +39,7 @@ from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.output import is_data, line, note, show, show_data, show_error, show_objects
 from nefia.cli.turns import turn_in
 lazy from nefia.base.secret_files import clean_lines
-lazy from nefia.cli.config import config_to_push, push_of
+lazy from nefia.cli.config import config_to_push, push_of_file
 lazy from nefia.config import Config
 lazy from nefia.config.alert_channels import (
     MAX_CHANNELS,
@@ -427,7 +428,7 @@ def _store(setup: Setup, config: Config, status: Status, channels: Channels) -> 
             undo.callback(path.unlink, missing_ok=True)
         write_file(path, channels.encode(), MODE)
         if can_push:
-            _push(setup, undo)
+            _push(setup, path, undo)
         elif len([*status.evidence.voters, *status.evidence.learners]) > 1:
             note(
                 f"warning: without TLS there is no push. Copy {path} to the other servers, which "
@@ -437,28 +438,31 @@ def _store(setup: Setup, config: Config, status: Status, channels: Channels) -> 
 
 
 def _require_nothing_to_push(setup: Setup, config: Config) -> None:
-    """A push carries all of this node's files, and must change only the channels."""
-    checked = push_of(setup, config_to_push(setup)).check_quietly().result
+    """The push must change nothing but what this command does to the channels."""
+    push = push_of_file(setup, config_to_push(setup), channels_file(config))
+    with push.staged():
+        checked = push.check_quietly().result
     if any(checked.changes.values()):
         raise Conflict(
-            f"the services of {config.node_id} differ from those in force, and would be pushed too",
+            f"the files of {config.node_id} differ from those in force, and would be pushed too",
             hint="see nefia config push --dry-run, and push or undo those changes first",
         )
 
 
-def _push(setup: Setup, undo: ExitStack) -> None:
-    """Push this node's files, with the new channels.
+def _push(setup: Setup, path: Path, undo: ExitStack) -> None:
+    """Push the new channels.
 
     After Ctrl-C or a lost answer, the daemon may still complete the push. `undo` is emptied then,
     so that the new file stays.
     """
-    push = push_of(setup, config_to_push(setup))
-    checked = push.check_quietly().result
-    if checked.unchanged:
-        return
-    try:
-        push.install(checked.version, "")
-    except (NefiaError, KeyboardInterrupt) as error:
-        if not isinstance(error, NefiaError) or error.changed:
-            undo.pop_all()
-        raise
+    push = push_of_file(setup, config_to_push(setup), path)
+    with push.staged():
+        checked = push.check_quietly().result
+        if checked.unchanged:
+            return
+        try:
+            push.install(checked.version, "")
+        except (NefiaError, KeyboardInterrupt) as error:
+            if not isinstance(error, NefiaError) or error.changed:
+                undo.pop_all()
+            raise

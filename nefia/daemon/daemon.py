@@ -16,6 +16,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
+from pathlib import Path
 from random import Random
 
 import structlog
@@ -83,7 +84,7 @@ from nefia.daemon.known_peers import KnownPeers, known_peers, read_members
 from nefia.daemon.loaded_features import LoadedFeatures
 from nefia.daemon.own_address import why_nobody_connects
 from nefia.daemon.portal_socket import PortalSocket
-from nefia.daemon.reload import Reloader, ReloadPreview, watch_files
+from nefia.daemon.reload import Reloader, ReloadPreview, reload_readers, watch_files
 from nefia.daemon.runtime import (
     ServiceManager,
     collect_periodically,
@@ -276,7 +277,7 @@ class Daemon:
         if self._config.path is not None:
             reload = self._reload_services if self._serve is None else None
             self._provisioner = Provisioner(
-                outside, lambda: self._config, lambda: self.node, credentials, reload
+                outside, lambda: self._config, lambda: self.node, credentials, reload, self._reread
             )
 
     def _make_http_listener(self, address: str | None) -> HttpListener | None:
@@ -703,6 +704,14 @@ class Daemon:
         """Apply nefia.yaml, and return whether it was valid. See `Receiver` for `on_applied`."""
         async with self._one_reload:
             return await self._apply_file(on_applied, check)
+
+    async def _reread(self, paths: Collection[Path]) -> None:
+        """Apply the files that an amendment has replaced, and leave nefia.yaml unread."""
+        async with self._one_reload:
+            node = self.node
+            node.drift_monitor.apply_files(*map(str, paths))
+            await self._alerts.channels.refresh()
+            await reload_readers(node.services, self._config.services, paths)
 
     async def _apply_file(self, on_applied: Callable[[], None], check: ChangeCheck | None) -> bool:
         if self._config.path is None or self._service_factory is None:

@@ -14,7 +14,7 @@ from nefia.node.node import Node
 from nefia.provisioning.certificates import CertificateManager
 from nefia.provisioning.clocks_and_io import Surroundings
 from nefia.provisioning.invitations import Inviter
-from nefia.provisioning.push.receiver import Receiver, Reload
+from nefia.provisioning.push.receiver import Receiver, Reload, Reread
 from nefia.provisioning.push.sender import Sender
 from nefia.provisioning.push.trials import TrialKeeper
 from nefia.provisioning.reloader import CredentialsReloader
@@ -35,10 +35,11 @@ class Provisioner:
         node: Callable[[], Node],
         credentials: CredentialsReloader,
         reload: Reload | None,
+        reread: Reread,
     ) -> None:
         self.statements = Statements(outside, directory_of(config()), node)
         parts = outside, config, node, self.statements
-        self.receiver = Receiver(*parts, reload) if reload else None
+        self.receiver = Receiver(*parts, reload, reread) if reload else None
         self.inviter = Inviter(
             outside,
             lambda: (config(), self.receiver.in_force if self.receiver else Version()),

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import stat
 import subprocess
 from pathlib import Path
@@ -9,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.alerts.servers import HOOK, PASSWORD, MailServer, WebServer
-from tests.end_to_end.own_disks import machines
+from tests.end_to_end.own_disks import machines, shop_of
 from tests.lab.cluster import new_cluster
 from tests.lab.daemon import PATIENT, Daemon
 from tests.waiting import at_leisure
@@ -70,6 +71,27 @@ def test_a_channel_reaches_the_servers_and_no_witness(workdir: Path) -> None:
 
         assert "Now nobody is told" in first.ok("alerts", "remove", "email")
         assert json.loads(second.cli("alerts", "list", "-o", "json").stdout) == {"channels": []}
+
+
+def test_a_new_channel_neither_pushes_nor_undoes_other_edits(workdir: Path) -> None:
+    with machines(workdir, 2) as (_, (leader, standby)), MailServer() as mail:
+        leader.found([shop_of(leader)])
+        standby.join(leader)
+        leader.ok("config", "push", "--yes")
+        standby.config.write_text(standby.config.read_text().replace("command", "half an edit"))
+        standby.write("shop/version", "VERSION=2\n")
+        leader.write("shop/version", "VERSION=3\n")
+        settings = standby.config.read_text()
+
+        added = add(leader, mail.url())
+
+        assert added.returncode == 0, added.stderr
+        assert (standby.disk / FILE).read_text() == (leader.disk / FILE).read_text()
+        assert standby.config.read_text() == settings
+        assert standby.tree("shop")["version"] == "VERSION=2\n"
+        assert leader.tree("shop")["version"] == "VERSION=3\n"
+        assert re.findall(r"serving \d", leader.ok("service", "logs", "web")) == ["serving 1"]
+        assert "VERSION" not in leader.ok("config", "diff", "--show-secrets", "1", "2")
 
 
 def changed(done: subprocess.CompletedProcess[str]) -> bool:

@@ -18,7 +18,7 @@ from hashlib import sha256
 from pathlib import Path
 from random import Random
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import trio
 from attrs import define
@@ -212,7 +212,7 @@ class TlsWorld(World):
         files, inner = tls_files(machine.config.cluster), NodeNetwork(self.network, name)
         machine.credentials = CredentialsReloader(outside, files, name, inner, node)
         machine.provisioner = Provisioner(
-            outside, lambda: machine.config, node, machine.credentials, reload
+            outside, lambda: machine.config, node, machine.credentials, reload, AsyncMock()
         )
         return await super().start(name, **options)
 

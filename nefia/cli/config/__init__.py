@@ -13,6 +13,7 @@ import os
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
+from pathlib import Path
 
 import click
 from msgspec import to_builtins
@@ -57,6 +58,7 @@ lazy from nefia.config import Config
 lazy from nefia.config.environment import with_env_file
 lazy from nefia.config.files.reading import collect
 lazy from nefia.config.kinds import advice, kind_of, problems
+lazy from nefia.config.push.amendments import amended
 lazy from nefia.config.push.bodies import body_named_by
 lazy from nefia.config.push.bundle import (
     KIND,
@@ -194,8 +196,9 @@ def push(
 
     The new version is on trial until the services that it changes have been ready for 10 s. If one
     of them fails, the leader goes back to the last good version, unless that could do harm. The
-    command waits for this, and exits with 0 only if the version is good. It exits with 9 if the
-    last good version serves again.
+    command waits for this, and exits with 0 only if the version serves. It exits with 9 if the
+    last good version serves again, and with 7 if an operator has stopped all services that the
+    version changes. Their start then resumes the trial.
     """
     config = config_to_push(setup)
     # The other servers check the files that change there, but this one has them already.
@@ -246,6 +249,19 @@ def push_of(
     return SignedPush(
         setup, config, status, packing, force=force, no_revert=no_revert, is_staged=bool(sources)
     )
+
+
+def push_of_file(setup: Setup, config: Config, path: Path) -> SignedPush:
+    """Prepare a push of the version in force, with the file that this node now has at `path`.
+
+    If no version can be amended, as before the first push, it is a push of all this node's files.
+    """
+    assert config.path is not None
+    status = setup.call(GetStatus())
+    history = History(config.path, status.cluster_id or "")
+    if status.feature_level >= TRIALS_LEVEL and (bundle := amended(config, history, path)):
+        return SignedPush(setup, config, status, partial(repack, bundle), is_staged=True)
+    return SignedPush(setup, config, status, partial(pack, config))
 
 
 @config.command()
@@ -471,8 +487,8 @@ class SignedPush:
         """Install the bundle, and wait until it has proven to work. Raises NefiaError."""
         answer = self.install(version, remark)
         if answer.result.is_tried:
-            config_trial.await_good(self._setup, version)
-            line(f"Version {version} is good.")
+            if config_trial.await_good(self._setup, version):
+                line(f"Version {version} is good.")
         else:
             config_trial.await_running(self._setup, answer.result)
         return answer

@@ -9,6 +9,7 @@
 * `bodies` keeps the contents of large bundles, which are never held in memory.
 * `history` names, verifies and prunes the kept versions.
 * `installation` puts those steps together, and keeps what they overwrite.
+* `amendments` does the same for a version that replaces one file, and overwrites nothing else.
 * `loaded` remembers what the services have read, which the operator may have edited since.
 
 All of it blocks on the disk, so the daemon calls it in a thread.

@@ -51,6 +51,17 @@ class Origin(msgspec.Struct, frozen=True):
     """The name of the kept version that it repeats, or ""."""
 
 
+class Amendment(msgspec.Struct, frozen=True):
+    """Says that a bundle is the version before it with other files: see `amendments`."""
+
+    of: int
+    """The version before it."""
+    since: int
+    """The last version that was no amendment."""
+    replaced: dict[str, int]
+    """The files that were replaced since then, each with the last version that lacks it."""
+
+
 class Bundle(msgspec.Struct, frozen=True):
     salt: bytes
     """Random bytes. Without them, the digest in the log would let a witness test guessed tokens."""
@@ -65,6 +76,7 @@ class Bundle(msgspec.Struct, frozen=True):
     file_sets: tuple[FileSet, ...] = ()
     """What the services name in `files:`."""
     origin: Origin | UnsetType = UNSET
+    amendment: Amendment | UnsetType = UNSET
 
     @property
     def rollback_of(self) -> str:
@@ -118,11 +130,8 @@ def pack(
     With `keeps_body`, the body is stored, if there is one. Raises NefiaError.
     """
     paths = [Path(os.path.abspath(each)) for each in files_of(config) if is_inside(config, each)]
-    for path in paths:
-        if os.geteuid() == 0 and (why := why_not_root_only(path)):
-            raise InvalidConfiguration(f"{why}: anyone who can change it can choose what is pushed")
+    files = read_pushable(config, paths)
     refuse(data_faults(config))
-    files = read_files(config, paths)
     services = services_block(current_text(config))
     assert config.path is not None
     mode = read_files(config, [config.path])[config.path].mode
@@ -135,8 +144,16 @@ def pack(
     return data
 
 
+def read_pushable(config: Config, paths: list[Path]) -> dict[Path, File]:
+    """Read the files for a bundle. Raises NefiaError."""
+    for path in paths:
+        if os.geteuid() == 0 and (why := why_not_root_only(path)):
+            raise InvalidConfiguration(f"{why}: anyone who can change it can choose what is pushed")
+    return read_files(config, paths)
+
+
 def repack(kept: Bundle, salt: bytes, origin: Origin | UnsetType) -> bytes:
-    """Return the encoded bundle of a rollback to `kept`. Raises TooLarge."""
+    """Return the encoded bundle that pushes `kept`, as a rollback does. Raises TooLarge."""
     return _limited(msgspec.structs.replace(kept, salt=salt, origin=origin))
 
 

@@ -1,8 +1,8 @@
 """Packs the bundle of a push in the daemon, and compares it with the version in force.
 
 `nefia config push` sends its daemon a signed digest, but no files. The daemon packs the same
-services and files into a *draft*, and refuses the push unless the draft has that digest. Only
-with `--file` does the command store the bundle, since the daemon's sandbox may hide the sources.
+services and files into a *draft*, and refuses the push unless the draft has that digest. The
+command stores the bundle only for an amendment, and for `--file`, whose sources a sandbox may hide.
 """
 
 import os
@@ -58,6 +58,7 @@ class Draft:
     """The services with `migrate`, unless this is a rollback."""
     scheduled: tuple[str, ...] = ()
     """The services with a `schedule`."""
+    is_amendment: bool = False
 
     @property
     def is_large(self) -> bool:
@@ -72,9 +73,14 @@ def draft(
     before = stored_plan(running, history, last)
     places: dict[str, list[Place]] = {}
     local: dict[str, list[str]] = {}
-    migrating: tuple[str, ...] = ()
+    staged = _staged(history, digest) if source.is_staged else b""
+    amendment = Bundle.decode(staged).amendment if staged else UNSET
     if source.rollback_of:
         data = _repacked(running, node_id, history, source)
+    elif amendment:
+        data = staged
+        if amendment.of != last.number:
+            raise Conflict("another push has come first", hint="run the command again")
     elif history.store.is_interrupted():
         raise Conflict(
             "this node has installed only a part of a version, so its files are a mix of two",
@@ -83,13 +89,9 @@ def draft(
     else:
         is_root = os.geteuid() == 0
         config = load(running.path, state_dir=str(running.state_dir), environ={}, is_root=is_root)
-        if source.is_staged:
-            data = _staged(history, digest)
-        else:
-            data = bundle.pack(config, source.salt, _origin(node_id, source), keeps_body=True)
+        data = staged or bundle.pack(config, source.salt, _origin(node_id, source), keeps_body=True)
         places = places_by_service(config.services)
         local = local_data_of(config.services)
-        migrating = tuple(each.name for each in config.services if getattr(each, "migrate", ()))
         if before and not source.force:
             _require_still_copied(config, before)
             _require_built(config, before, Bundle.decode(data))
@@ -105,8 +107,9 @@ def draft(
         places=places,
         local=local,
         services=Outline.of(before).changed_by(running, plan) if before else set(),
-        migrating=migrating,
-        scheduled=_scheduled(plan),
+        migrating=() if source.rollback_of else _services_with("migrate", plan),
+        scheduled=_services_with("schedule", plan),
+        is_amendment=bool(amendment),
     )
 
 
@@ -152,9 +155,9 @@ def _levels(plan: PushPlan) -> dict[str, int]:
     return {key: level for key, level in KEY_LEVELS.items() if key in used}
 
 
-def _scheduled(plan: PushPlan) -> tuple[str, ...]:
+def _services_with(key: str, plan: PushPlan) -> tuple[str, ...]:
     sections = (each for each in plan.services() if isinstance(each, dict))
-    return tuple(str(each.get("name")) for each in sections if each.get("schedule"))
+    return tuple(str(each.get("name")) for each in sections if each.get(key))
 
 
 def data_after_rollback(

@@ -40,14 +40,14 @@ def install(
         plan.writes(config)  # This writes nothing, but raises if a write would be refused.
         plan.validate(config)
         refuse(plan.data(config))
-        _keep_overwritten(config, history, plan, version, now_s)
+        keep_overwritten(config, history, plan, version, now_s)
         if plan.file_sets:
             writer.submit(config, history.cluster_id, statement, data, is_check=False)
             plan = PushPlan.of(config, bundle)  # nefia.yaml may have been edited meanwhile.
         store.install(version, plan.writes(config))
 
 
-def _keep_overwritten(
+def keep_overwritten(
     config: Config, history: History, plan: PushPlan, version: Version, now_s: int
 ) -> None:
     """Add this node's files to the history, if `plan` would overwrite local edits in them."""

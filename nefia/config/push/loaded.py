@@ -5,10 +5,12 @@ the disk. If no earlier push had that content, only this copy in memory can put 
 for a rollback. The copy also tells whether the files on disk still need a reload.
 """
 
+from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
 import msgspec
+from attrs import evolve
 
 from nefia.base.errors import NefiaError
 from nefia.config.kinds import kind_of
@@ -56,6 +58,16 @@ class Loaded:
         if is_pushed:
             self._states = {}
 
+    def note_amendment(self, config: Config, paths: Collection[Path]) -> None:
+        """Record that these files were loaded, unless others still need a reload."""
+        with suppress(NefiaError):
+            plan = PushPlan.present(config)
+            files = {path: file for path, file in plan.files.items() if path not in paths}
+            files |= {path: file for path, file in self._files.items() if path in paths}
+            has_its_files = self._newest == _fingerprint(evolve(plan, files=files))
+            if has_its_files and self._images == _images_of(config):
+                self.note(config, is_pushed=not self._states)
+
     def earliest(self) -> PushPlan | None:
         """Return the oldest state that is remembered, for a node that has had no push yet."""
         return next(iter(self._states.values()), None)
@@ -101,7 +113,7 @@ class Loaded:
 def _fingerprint(plan: PushPlan) -> bytes:
     """Return a value that changes with the services and their files, but not with comments."""
     # The `repr` of large sets would hold the interpreter's lock, and with it the heartbeats.
-    settings = repr((plan.services(), plan.files))
+    settings = repr((plan.services(), sorted(plan.files.items())))
     return digest_of(msgspec.msgpack.encode((settings, plan.file_sets)))
 
 

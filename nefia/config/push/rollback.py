@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from msgspec import UNSET
 from msgspec.structs import replace
 from ruamel.yaml.error import YAMLError
 
@@ -31,7 +32,8 @@ _PUBLIC_KEY = re.compile(r"(?im)^[ \t]*PublicKey[ \t]*=[ \t]*([A-Za-z0-9+/]{43}=
 
 def for_rollback(config: Config, history: History, kept: Bundle) -> Bundle:
     """Return what a rollback to a kept version pushes. Raises NefiaError."""
-    return with_present_channels(config, history, with_present_keys(config, kept))
+    whole = replace(kept, amendment=UNSET)
+    return with_present_channels(config, history, with_present_keys(config, whole))
 
 
 def require_nothing_revoked(config: Config, kept: Bundle) -> None:

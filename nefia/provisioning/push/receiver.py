@@ -6,13 +6,15 @@ operator. This node *accepts* the statement once it has verified the signature. 
 node starts no service.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from typing import TypeAlias, assert_never
 
 import structlog
 import trio
+from attrs import evolve
 
 from nefia.api.status import ConfigVersions
 from nefia.base.errors import (
@@ -26,7 +28,7 @@ from nefia.base.text import printable
 from nefia.config import Config
 from nefia.config.files import writer
 from nefia.config.files.data import MAX_NAMED, refuse
-from nefia.config.push import local_changes, uncopied
+from nefia.config.push import amendments, local_changes, uncopied
 from nefia.config.push.bundle import KIND, Bundle, check_audience
 from nefia.config.push.changes import describe
 from nefia.config.push.draft import data_after_rollback
@@ -34,6 +36,7 @@ from nefia.config.push.installation import install, left_out_by_rollback, stored
 from nefia.config.push.loaded import Loaded
 from nefia.config.push.plan import PushPlan
 from nefia.config.push.store import Version
+from nefia.config.service_files import File
 from nefia.node.node import Node
 from nefia.provisioning.clocks_and_io import Surroundings
 from nefia.provisioning.push import messages
@@ -72,6 +75,8 @@ VALIDATION_SECONDS = 45.0
 Reload: TypeAlias = Callable[[Callable[[], None]], Awaitable[bool]]
 """Applies nefia.yaml, and returns whether it was valid. It calls its argument as soon as the new
 list of services is in force."""
+Reread: TypeAlias = Callable[[Collection[Path]], Awaitable[None]]
+"""Applies these files, and no other edit."""
 
 _log = structlog.get_logger("nefia.push")
 
@@ -93,6 +98,7 @@ class Receiver:
         node: Callable[[], Node],
         statements: Statements,
         reload: Reload,
+        reread: Reread,
     ) -> None:
         path = config().path
         assert path is not None
@@ -104,6 +110,7 @@ class Receiver:
         self._node = node
         self._statements = statements
         self._reload = reload
+        self._reread = reread
         self.problem = ""
         """Why the last attempt to catch up has failed."""
         self._attempted = trio.Event()
@@ -218,7 +225,6 @@ class Receiver:
             self.problem = problem
         else:
             _log.info("push_installed", version=version.number)
-            await self.note_reload(is_pushed=True)
             self.collector.wake()
         finally:
             self.is_installing = False
@@ -236,10 +242,24 @@ class Receiver:
         now_s = int(self._outside.utc().timestamp())
         history = self.bundles.history()
         last_good = self._node().machine.trials.last_good(before=statement.version)
-        await self.bundles.on_disk(install, self._config(), history, statement, data, now_s)
-        await self.bundles.on_disk(history.prune, last_good)
-        if not await self._reload(release):
-            raise InvalidConfiguration("nefia.yaml was not reloaded; run nefia config check")
+        on_disk = self.bundles.on_disk
+        files = await on_disk(self._amended_files, data)
+        if files is None:
+            await on_disk(install, self._config(), history, statement, data, now_s)
+            await on_disk(history.prune, last_good)
+            if not await self._reload(release):
+                raise InvalidConfiguration("nefia.yaml was not reloaded; run nefia config check")
+            await self.note_reload(is_pushed=True)
+        else:
+            await on_disk(amendments.install, self._config(), history, statement, files, now_s)
+            await on_disk(history.prune, last_good)
+            release()
+            await self._reread(files)
+            await on_disk(self.loaded.note_amendment, self._config(), files)
+
+    def _amended_files(self, data: bytes) -> dict[Path, File] | None:
+        """Return the only files that this node takes from a bundle, if that is an amendment."""
+        return amendments.files_to_write(self._config(), Bundle.decode(data), self.in_force)
 
     # Requests.
 
@@ -282,6 +302,8 @@ class Receiver:
     async def _check(self, peer: str, statement: Statement) -> Answer:
         data = await self.bundles.fetch(version_of(statement), [peer])
         config = self._config()
+        if (files := await self.bundles.on_disk(self._amended_files, data)) is not None:
+            return await self._check_amendment(data, files)
         cluster_id = self._node().cluster_id
         # A rollback on the leader is meant to undo the edits there.
         is_leader = self._node().node_id == self._node().leader_id != peer
@@ -293,6 +315,15 @@ class Receiver:
             await self._outside.in_thread(
                 partial(writer.submit, config, cluster_id, statement, data, is_check=True)
             )
+        return Answer(lines=tuple(lines))
+
+    async def _check_amendment(self, data: bytes, files: dict[Path, File]) -> Answer:
+        config = self._config()
+        plan, lines = await self.bundles.on_disk(
+            lambda: amendments.review(config, Bundle.decode(data), files)
+        )
+        tunnel_files = evolve(plan, files=files, file_sets=()).tunnel_files()
+        await self._node().check_change(config.services, config.services, tunnel_files)
         return Answer(lines=tuple(lines))
 
     async def _review_fallback(self, peer: str, statement: Statement) -> Answer:
@@ -387,7 +418,8 @@ class Receiver:
         def changed() -> set[str]:
             config = self._config()
             with suppress(NefiaError):  # The installation reports that.
-                return self.loaded.changed_by(config, PushPlan.of(config, Bundle.decode(data)))
+                if self._amended_files(data) is None:
+                    return self.loaded.changed_by(config, PushPlan.of(config, Bundle.decode(data)))
             return set()
 
         return Answer(lines=tuple(sorted(await self.bundles.on_disk(changed))))

@@ -66,6 +66,7 @@ from nefia.provisioning.statements import Statements
 from nefia.state.cluster.statements import decode_statement, decode_submission, encode_submission
 from nefia.state.commands import BeginTrial, PutStatement
 from nefia.state.records import MAX_TRIED_SERVICES, Fallback, Statement
+from nefia.state.records.trials import OPEN
 
 STEP_SECONDS = AWAIT_SECONDS + 5.0
 """How long a member may take for one request, and the cluster to elect a leader for the commit."""
@@ -166,7 +167,7 @@ class Sender:
         trial = self._node().machine.trials.current
         if trial is None:
             return False
-        if trial.state == "on_trial":
+        if trial.state in OPEN:
             with suppress(NefiaError):  # This node leads, or the command awaits the verdict.
                 known = await self._node().forwarder.ask_leader(ConfigTrials())
                 states = {each.version: each.state for each in known.trials}
@@ -223,9 +224,10 @@ class Sender:
             await self._receiver.verify(statement, is_check=False)
             drafted = await self._draft(statement, source)
             base = self._receiver.in_force
-            loaded = self._receiver.loaded
-            arguments = self._config(), self._bundles.history(), base, drafted.data
-            earlier = await self._bundles.on_disk(loaded.edited_away, *arguments)
+            earlier = None
+            if not drafted.is_amendment:
+                arguments = self._config(), self._bundles.history(), base, drafted.data
+                earlier = await self._bundles.on_disk(self._receiver.loaded.edited_away, *arguments)
             set_caller(source.user or caller_user())  # The signature covers this name.
             _log.info("push_begins", version=version.number, by=describe_caller("this node"))
             await self._bundles.on_disk(self._bundles.store.keep, version, drafted.data)

@@ -36,11 +36,11 @@ def stub(monkeypatch, owner, *names):
 class TestImportedPeersLeaveTheHubsFile:
     @pytest.fixture
     def file(self, tmp_path, monkeypatch):
-        stub(monkeypatch, moving, "config_to_push", "push_of", "is_inside")
+        stub(monkeypatch, moving, "config_to_push", "push_of_file", "is_inside", "tunnel_files")
         stub(monkeypatch, importing, "all_peers")
         monkeypatch.setattr(importing, "_import", lambda *_, **__: {})
         monkeypatch.setattr(moving, "is_own_file", lambda *_: True)
-        self.push = moving.push_of.return_value
+        self.push = moving.push_of_file.return_value
         self.checked = self.push.check_quietly.return_value.result
         self.checked.configure_mock(changes={"n2": []}, unreachable=[], version=4)
         file = tmp_path / "wg0.conf"

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 import trio
-from attrs import define
+from attrs import Factory, define
 
 from nefia.admin.actions.dispatcher import Dispatcher
 from nefia.admin.actions.session import SessionLifetimes
@@ -14,6 +14,7 @@ from nefia.api.pushes import ConfigCheck, ConfigPush
 from nefia.base.errors import NefiaError, OutcomeUnknown
 from nefia.base.streams import PeerCertificate
 from nefia.config import Config, load
+from nefia.config.push.amendments import amended
 from nefia.config.push.bundle import KIND, Origin, check_audience, digest_of, pack, repack
 from nefia.config.push.history import History
 from nefia.config.push.rollback import for_rollback
@@ -42,6 +43,7 @@ class Daemon:
     load_seconds: float = 0
     refresh_seconds: float = 0
     is_valid: bool = True
+    reread_paths: list[Path] = Factory(list)
 
     def load(self):
         state_dir = str(self.path.parent.with_name("state"))
@@ -56,6 +58,9 @@ class Daemon:
         on_applied()
         await trio.sleep(self.refresh_seconds)
         return True
+
+    async def reread(self, paths):
+        self.reread_paths += paths
 
 
 class UnfencedService(EmbeddedService):
@@ -116,7 +121,7 @@ class Machines(Cluster):
         outside = Surroundings(process.clock)
         statements = Statements(outside, directory, lambda: node)
         parts = outside, lambda: daemon.config, lambda: node, statements
-        daemon.receiver = Receiver(*parts, daemon.reload)
+        daemon.receiver = Receiver(*parts, daemon.reload, daemon.reread)
         daemon.sender = Sender(*parts, daemon.receiver)
         process.actions = Dispatcher(
             node, SessionLifetimes(1, 1), features=[lambda _: [statements]]
@@ -188,6 +193,23 @@ class Machines(Cluster):
     async def push_script(self, name, script, force=False):
         self.edit(name, script)
         return await self.push(name, force=force)
+
+    async def amend(self, name, path, version):
+        """Push the version in force with this file, as `alerts add` does. Return the check."""
+        daemon, history = self.daemons[name], self.history(name)
+        data = repack(amended(daemon.config, history, path), SALT, Origin(USER, name))
+
+        def signed(audience):
+            signed = operator_key.sign(
+                self.directory(name), audience, KIND, version, digest_of(data)
+            )
+            return encode_statement(signed), SALT.hex(), USER
+
+        with history.store.staging(digest_of(data), data):
+            check = ConfigCheck(*signed(check_audience(history.cluster_id)), is_staged=True)
+            checked = await daemon.sender.check(check)
+            await daemon.sender.push(ConfigPush(*signed(history.cluster_id), is_staged=True))
+        return checked
 
     async def _call(self, name, function):
         process = self.up[name]

@@ -62,8 +62,8 @@ def import_peers(
     wg-easy's wg0.json or wg-easy.db, which is shown first, and keeps its restrictions. Keys that
     the cluster already has, or has removed, are skipped, so it is safe to run this again.
 
-    If FILE is the tunnel's own, the peers move: they are taken out of it, and it is pushed unless
-    something else would be pushed with it.
+    If FILE is the tunnel's own, the peers move: they are taken out of it, and that file alone is
+    pushed, unless the servers have different versions of it.
     """
     if wg_easy.is_data(file) or any(environment.values()):
         server = wg_easy.read(file, **environment)
