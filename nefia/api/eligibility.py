@@ -17,7 +17,8 @@ class Fitness(Struct, kw_only=True):
     cause: Coded | None = None
     """The reason why the member is not `fit`, with its code and data."""
     config_drift: str | None = None
-    """The settings in which the member differs from the leader."""
+    """The settings and files in which the member differs from the leader's version. The leader
+    itself has drift if its files were edited since the last push or reload."""
 
     def is_because(self, cause: type[Cause]) -> bool:
         return self.cause is not None and self.cause.code == cause.code()

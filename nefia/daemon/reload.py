@@ -1,7 +1,8 @@
 """Reloads nefia.yaml on SIGHUP. The status warns for as long as a change is not in force."""
 
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
+from pathlib import Path
 
 import structlog
 import trio
@@ -16,10 +17,13 @@ from nefia.base.threads import in_thread
 from nefia.config import Config, ServiceConfig, load
 from nefia.config.diff import differing
 from nefia.config.schema.keys import values_of
+from nefia.config.service_files import files_in_keys
 from nefia.config.validation.cluster import why_restart_needed
+from nefia.node.leader_services import LeaderServices
+from nefia.node.monitors.applied_files import save_applied
 from nefia.node.monitors.config_drift import DriftMonitor
 from nefia.node.node import ChangeCheck
-from nefia.node.settings import config_digests, file_digests
+from nefia.node.settings import config_digests, file_digests, file_keys
 from nefia.services.slow_imports import import_slow_modules
 
 RELOADABLE_KEYS = ("services", "priority", "state_limit", "ignore_warnings", "worker_socket")
@@ -99,19 +103,48 @@ class ReloadPreview:
         return ReloadChecked(is_own=True)
 
 
+async def reload_readers(
+    running: LeaderServices, services: Sequence[ServiceConfig], paths: Collection[Path]
+) -> None:
+    """Reload the running services whose keys name one of these files."""
+    names = {each.name for each in running.status() if each.state == "running"}
+    for service in (each for each in services if each.name in names):
+        if _names_any(service, paths):
+            try:
+                await running.reload(service.name)
+            except NefiaError as error:
+                _log.error("configuration_not_reloaded", error=error.message)
+
+
+def _names_any(service: ServiceConfig, paths: Collection[Path]) -> bool:
+    return any(Path(os.path.abspath(path)) in paths for path in files_in_keys([service]))
+
+
 async def watch_files(config: Callable[[], Config], drift_monitor: DriftMonitor) -> None:
     """Check the services' files and the pinned operator key for drift until cancelled.
 
     A service reads its files at its next start, whether or not there was a reload.
     """
+    saved: Mapping[str, str] | None = None
     while True:
         with trio.move_on_after(FILES_SECONDS):
             await drift_monitor.until_files_wanted()
         running = config()
-        with drift_monitor.reading_files():
-            found = await trio.to_thread.run_sync(file_digests, running, abandon_on_cancel=True)
+        with drift_monitor.reading_files() as names:
+            found, applied = await trio.to_thread.run_sync(
+                _read_files, running, names, abandon_on_cancel=True
+            )
             if config() is running:  # Otherwise a reload has brought newer digests.
-                drift_monitor.update_files(found)
+                drift_monitor.update_files(found, applied)
+        if (version := drift_monitor.applied_files()) != saved:
+            await trio.to_thread.run_sync(
+                save_applied, running.state_dir, version, abandon_on_cancel=True
+            )
+            saved = version
+
+
+def _read_files(config: Config, names: Collection[str]) -> tuple[dict[str, str], set[str]]:
+    return file_digests(config), file_keys(config, names)
 
 
 def _load_again(running: Config) -> Config:

@@ -164,6 +164,7 @@ class HubServices:
             connections=self._replication.of(config.name),
             await_later_services=partial(self._await_services_after, config.name),
             send_working_keys=partial(send_working_keys, parts.node, config.name),
+            on_file_followed=partial(parts.node.drift_monitor.apply_files, str(config.config)),
         )
 
     async def _await_services_after(self, name: str) -> None:

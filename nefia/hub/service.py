@@ -139,6 +139,7 @@ class Tunnel:
         connections: Connections | None = None,
         await_later_services: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
         send_working_keys: Callable[[Sequence[str]], None] = lambda _keys: None,
+        on_file_followed: Callable[[], None] = lambda: None,
     ) -> None:
         """`await_later_services` returns once the services after this one are ready."""
         assert isinstance(inner.config, WireguardConfig)
@@ -152,6 +153,7 @@ class Tunnel:
         self._connections = connections or Connections()
         self._await_later_services = await_later_services
         self._send_working_keys = send_working_keys
+        self._on_file_followed = on_file_followed
         self.working = WorkingDevices()
         self.roll_call = RollCalls(self, clock)
         """The calls of its last start."""
@@ -606,6 +608,7 @@ class Tunnel:
             if peers is not None:
                 self._file = evolve(self._file, peers=peers, reserved=file.reserved)
                 self._hub = evolve(self._hub, peers=peers, reserved=file.reserved)
+                self._on_file_followed()
                 _log.info("tunnel_file_reread", service=self.config.name)
 
     async def _read_peers(self) -> Mapping[str, PeerStatus]:

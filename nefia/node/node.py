@@ -225,8 +225,14 @@ class Node:
 
     def _wire_network(self, network: Network, random: Random, machine_name: str) -> None:
         # This monitor comes first, because its digest is part of the identity in each handshake.
-        digests, key = self._settings.config_digests, self._settings.digest_key
-        self.drift_monitor = DriftMonitor(self._clock, digests, machine_name, key)
+        settings = self._settings
+        self.drift_monitor = DriftMonitor(
+            self._clock,
+            settings.config_digests,
+            machine_name,
+            settings.digest_key,
+            settings.applied_files,
+        )
         self._mesh: Mesh = Mesh(
             clock=self._clock,
             network=network,
@@ -660,6 +666,8 @@ class Node:
             if program := self._identity() if member.local else self._mesh.met(member.id):
                 member.version = program.version
                 member.build = program.build
+            if member.local and (edits := self.drift_monitor.leaders_drift):
+                member.config_drift = edits
         return Members(
             members=shown,
             source=self._raft.node_id,

@@ -6,12 +6,12 @@ file that the services use. `monitors.config_drift` compares them with the other
 
 import os
 import secrets
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Collection, Container, Mapping
 from contextlib import suppress
 from hashlib import blake2b
 from pathlib import Path
 
-from attrs import field, frozen
+from attrs import evolve, field, frozen
 
 from nefia.base.errors import Permission
 from nefia.base.memory import usable_bytes
@@ -21,6 +21,7 @@ from nefia.config import Config, PeerConfig, RaftConfig, ServiceConfig, units
 from nefia.config.compared import ELF, is_compared, is_of_distribution, real_paths
 from nefia.config.files.named import with_named_files
 from nefia.config.files.reading import digests as tree_digests
+from nefia.config.files.users import files_used_by
 from nefia.config.kinds import kind_of
 from nefia.config.queue_worker import compared_stop_timeout, launcher_of_worker
 from nefia.config.schema.keys import values_of
@@ -29,6 +30,7 @@ from nefia.config.schema.top_level import SNAPSHOT_THRESHOLD
 from nefia.config.service_files import directory_of, files_in_keys, files_of, is_inside
 from nefia.config.tunnel.wg_quick import MAX_FILE_BYTES
 from nefia.config.validation.programs import CODE_KEYS, Argument, programs_run_by
+from nefia.node.monitors.applied_files import read_applied
 from nefia.raft.priority import DEFAULT_PRIORITY
 from nefia.raft.timing import Options
 from nefia.state.codec import FEATURES
@@ -107,6 +109,8 @@ class Settings:
     """The result of `config_digests`."""
     digest_key: bytes = field(default=b"", repr=False)
     """This node's own key for its digest of all secrets."""
+    applied_files: Mapping[str, str] = field(factory=dict, repr=False)
+    """The digests of the files that an earlier daemon has applied."""
     dead_peer_cleanup: float | None = None
     require_names: bool = True
     """The value of `tls_require_names`."""
@@ -139,6 +143,7 @@ class Settings:
             snapshots=SnapshotSettings.of(raft),
             config_digests=config_digests(config),
             digest_key=_digest_key(config.state_dir / KEY_NAME) if cluster.enabled else b"",
+            applied_files=read_applied(config.state_dir) if cluster.enabled else {},
             dead_peer_cleanup=cluster.dead_peer_cleanup,
             require_names=cluster.tls_require_names,
             priority=config.priority,
@@ -240,6 +245,16 @@ def file_digests(config: Config) -> dict[str, str]:
         pin = _content(directory_of(config) / OPERATOR_PIN)
         digests[PIN] = digest_of(clean_pem(pin).split()) if pin else ""
     return digests
+
+
+def file_keys(config: Config, names: Collection[str]) -> set[str]:
+    """Return the keys of `file_digests` for the files and the services with these names. Blocks."""
+    keys = {*filter(os.path.isabs, names)}
+    for service in (each for each in config.services if each.name in names):
+        of_no_service = file_digests(evolve(config, services=()))
+        keys |= file_digests(evolve(config, services=(service,))).keys() - of_no_service.keys()
+        keys |= {f"{path}/" for path in files_used_by(service, config.services)}
+    return keys
 
 
 def _copied_files(config: Config) -> list[Path]:

@@ -213,6 +213,7 @@ class ServiceFactory:
 
     def _guarded(self, config: ServiceConfig) -> GuardedService:
         assert self._guard is not None
+        self._guard.applied_files = self._node.drift_monitor.applied_files
         return self._guard.service(config)
 
     def _make(self, config: ServiceConfig) -> Service:

@@ -346,6 +346,9 @@ class Guard(Protocol):
     no_nftables: str
     """The reason why the guard could give virtual IPs no lease in the kernel, or ""."""
 
+    applied_files: Callable[[], Mapping[str, str]]
+    """Returns the digests of the files in this node's version, for a start to compare."""
+
     on_lease: Callable[[float], None]
     """Called with each newly acknowledged lease end, even if the tenure has ended meanwhile."""
 

@@ -6,6 +6,7 @@ import re
 import pytest
 
 from tests.config.pushed_files import as_root, with_namespaces
+from tests.end_to_end.joining import votes
 from tests.end_to_end.own_disks import machines, script, shop_of
 from tests.waiting import at_leisure
 
@@ -63,3 +64,42 @@ def test_a_crash_that_starts_an_unpushed_edit_is_a_fault_until_the_push(workdir)
         assert leader.cli("status", "--check").returncode != 0
         leader.ok(*PUSH)
         assert not has_fault()
+
+
+def test_a_standby_that_takes_over_with_edits_is_blamed_even_after_its_restart(workdir):
+    with machines(workdir, 3) as (cluster, (leader, standby, witness)):
+
+        def drift():
+            members = standby.call("members")["members"]
+            return {each["id"]: each["config_drift"] for each in members if each["config_drift"]}
+
+        leader.found([shop_of(leader)])
+        standby.join(leader)
+        witness.join(leader, "--witness")
+        leader.ok(*PUSH)
+        standby.stop()
+        standby.write("shop/version", "VERSION=2\n")
+        standby.start()
+        blamed = {"node-2": f"{standby.seen}/shop"}
+        at_leisure(lambda: standby.ask("members") and drift() == blamed, "the standby has drift")
+
+        leader.kill()
+        at_leisure(standby.runs_services, "the standby serves")
+        faults = {each["code"]: each["message"] for each in standby.call("status")["faults"]}
+        assert f"{standby.seen}/shop" in faults["unpushed_files_run"]
+        leader.start()
+        at_leisure(lambda: leader.ask("members") and votes(leader), "the former leader is back")
+        at_leisure(lambda: drift() == blamed, "only the new leader has drift")
+        assert "nefia config push --force" in standby.call("status")["warning"]
+
+        leader.ok(*PUSH, "--force")
+        assert standby.tree("shop")["version"] == "VERSION=1\n"
+        cluster.wait_healthy()
+        at_leisure(lambda: not drift(), "no drift is left")
+        assert standby.runs_services()
+        assert "faults" not in standby.call("status")
+
+        standby.write("shop/version", "VERSION=3\n")
+        at_leisure(lambda: drift() == blamed, "the leader has drift again")
+        standby.ok("service", "restart", "web")
+        at_leisure(lambda: [*drift()] == ["node-1"], "the restart has applied the edit")

@@ -21,6 +21,7 @@ from nefia.node.monitors.clock_skew import ClockSkewMonitor
 from nefia.node.settings import file_digests
 from nefia.raft.entries import SnapshotMeta
 from nefia.raft.messages import InstallSnapshot
+from tests.config.pushed_files import code_in_tmp  # noqa: F401
 from tests.node.cluster import Cluster
 
 pytestmark = pytest.mark.release
@@ -164,8 +165,9 @@ async def test_settings_are_compared_by_key(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("name", ["wg0.conf", "up.sh", "promoted.sh"])
+@pytest.mark.usefixtures("code_in_tmp")
 async def test_a_file_that_differs_is_named(cluster: Cluster, tmp_path: Path, name: str) -> None:
-    """The drift is reported within 30 s, even if the leader's file was the one edited."""
+    """The drift is reported within 30 s, even if the leader has reloaded the edited file."""
     tunnel, empty = tmp_path / "wg0.conf", tmp_path / "nefia.yaml"
     tunnel.write_text(f"[Interface]\nPostUp = {tmp_path}/up.sh %i\n")
     empty.touch()
@@ -176,7 +178,7 @@ async def test_a_file_that_differs_is_named(cluster: Cluster, tmp_path: Path, na
     cluster.up["n2"].node.drift_monitor.update_files(file_digests(config))
     with (tmp_path / name).open("a") as file:
         file.write("# edited")
-    cluster.up["n1"].node.drift_monitor.update_files(file_digests(config))
+    cluster.up["n1"].node.drift_monitor.update(file_digests(config))
     await trio.sleep(30 - FILES_SECONDS)
     assert (
         cluster.up["n2"]

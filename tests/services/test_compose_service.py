@@ -14,6 +14,7 @@ from nefia.config.compose import checks, engine, resolved
 from nefia.config.compose.command import ProjectInvalid
 from nefia.config.compose.engine import DockerFailed
 from nefia.config.compose.project import Mount, Part, Project, Volume
+from nefia.config.files import reading
 from nefia.config.schema.compose import ComposeConfig
 from nefia.config.schema.services import CommandConfig
 from nefia.guard.kinds.systemd import GatedSlice
@@ -72,6 +73,8 @@ class Machine:
         guard = SimpleNamespace(
             started={}, services={}, remains={}, ask=self.ask, send=id, projects=lambda: keeper
         )
+        self.applied = {}
+        guard.applied_files = lambda: self.applied
         guard.failed_stops = self.failed_stops = FailedStops(state_dir, TrioNodeClock())
         guard.promotions = SimpleNamespace(stopped=id)
         guard.forget = id
@@ -469,3 +472,22 @@ async def test_the_only_container_ends_a_batch_only_by_its_policy(
     machine.service.has_failed("exit code 0: web exited with code 0")
 
     assert isinstance(await machine.service.failed(), BatchEnded) == is_batch
+
+
+async def test_a_first_start_with_other_files_than_the_nodes_version_is_a_fault(machine, tmp_path):
+    file = tmp_path / "compose.yaml"
+    machine.service.config = service = evolve(SHOP, file=str(file))
+
+    def apply():
+        found = reading.digests(service.all_files, [service])
+        machine.applied = {path: digest.hex() for path, digest in found.items()}
+
+    file.write_text("pushed")
+    apply()
+    file.write_text("left by a refused push")
+    await machine.start()
+    [fault] = machine.service.status().remarks
+    assert fault.code == "unpushed_files_run"
+    assert str(file) in fault.message
+    apply()
+    assert not machine.service.status().remarks

@@ -49,13 +49,17 @@ class ServiceActions:
     async def start(self, request: api.ServiceStart) -> api.ServiceChanged:
         log_request(request)
         placement = self._node.placement_requests
-        return await placement.set_service_running(request.name, runs=True, reason=request.reason)
+        done = await placement.set_service_running(request.name, runs=True, reason=request.reason)
+        if done.changed:
+            self._node.drift_monitor.apply_files(request.name)
+        return done
 
     @performs(api.ServiceRestart)
     async def restart(self, request: api.ServiceRestart) -> Done:
         log_request(request)
         self._node.replica.require_leader()
         self._node.services.restart(request.name)
+        self._node.drift_monitor.apply_files(request.name)
         await self._node.history.record(ServiceRefreshed(request.name, "restarted"))
         return Done()
 
@@ -65,6 +69,7 @@ class ServiceActions:
         log_request(request)
         if reason := await self._node.services.reload(request.name):
             return api.Reloaded(not_reloaded=reason)
+        self._node.drift_monitor.apply_files(request.name)
         await self._node.history.record(ServiceRefreshed(request.name, "reloaded"))
         return api.Reloaded()
 

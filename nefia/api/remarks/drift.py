@@ -7,8 +7,9 @@ from nefia.base.text import capitalized
 
 
 class ConfigDrift(StatusWarning, tag="config_drift"):
-    """The settings of these members differ from the leader's. `seen_by` is this node, and
-    `unpushed` are the files among them that no push copies."""
+    """The settings or files of these members differ from the leader's version: from what a push or
+    a reload has last applied there. The leader itself may be among them. `seen_by` is this node,
+    and `unpushed` are the files among them that no push copies."""
 
     headline = "the members' configurations differ"
     step = "run `nefia config push` on the node with the right configuration"
@@ -24,15 +25,24 @@ class ConfigDrift(StatusWarning, tag="config_drift"):
     """Whether one tag names different container images on two servers."""
 
     def fact(self) -> str:
-        return "; ".join(
-            f"configuration {'' if node == self.seen_by else f'of {node} '}differs from leader "
-            f"{self.leader}: {keys}"
-            for node, keys in self.keys.items()
-        )
+        return "; ".join(map(self._fact_about, self.keys))
+
+    def _fact_about(self, node: str) -> str:
+        keys = self.keys[node]
+        if node == self.leader:
+            return f"leader {node} has edits that no push or reload has applied: {keys}"
+        whose = "" if node == self.seen_by else f"of {node} "
+        return f"configuration {whose}differs from leader {self.leader}: {keys}"
 
     def chosen_step(self) -> str:
         steps = []
-        if self.push_helps:
+        if self.push_helps and self.leader in self.keys:
+            steps.append(
+                "to keep the edits, run `nefia config push` on {leader}, or make them on all "
+                "servers. To discard them, undo them, or run `nefia config push --force` on "
+                "another server"
+            )
+        elif self.push_helps:
             steps.append(f"{self.step}, or make it equal on all nodes and run `{reload_command()}`")
         if self.unpushed:
             steps.append(

@@ -26,10 +26,10 @@ class DataInFiles(MachineFault, tag="data_in_files"):
 
 
 class UnpushedFilesRun(Fault, tag="unpushed_files_run"):
-    """A service has started again by itself, as after a crash, while its files were edited."""
+    """A service has started by itself, as after a crash or a failover, with edited files."""
 
     headline = "{service} runs files that were not pushed"
-    says = "{service} has restarted with changes that no push or reload has applied: {paths}"
+    says = "{service} has started with changes that no push or reload has applied: {paths}"
     step = (
         "run `nefia config push` on that node. If the changes are not meant to run, undo them and "
         "run `nefia service restart {service:sh}`. To leave the live files alone until a push, "

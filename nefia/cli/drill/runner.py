@@ -121,6 +121,11 @@ def _check_health(kind: DrillKind, status: Status, view: Members) -> None:
         )
     if pinned := next(filter(None, (each.read(DataPinned) for each in status.remarks)), None):
         raise DrillRefused(f"{pinned}", hint="a drill needs a standby; see docs/guides/data.md")
+    if edits := next((it.config_drift for it in voters if it.id == status.leader_id), None):
+        raise DrillRefused(
+            f"the next leader would lack the edits that {status.leader_id} has in {edits}",
+            hint="see nefia why; a drill needs a healthy cluster",
+        )
     successors = [it for it in voters if it.id != status.leader_id and it.fitness in ELIGIBLE]
     if successors and all(each.config_drift for each in successors):
         raise DrillRefused(

@@ -1,10 +1,15 @@
-"""Detects configuration drift: settings that differ between a member and the leader.
+"""Detects configuration drift: settings and files that differ from the leader's version.
+
+A node's *version* is its settings as it has loaded them, and its files as they were last applied
+(`applied_files`). So if a standby with an edited file takes over, it has drift itself, and the
+servers with the pushed file have none. The leader's own drift shows in status, but is no part of
+its eligibility, or an edit would cause a failover.
 
 Suppose that an operator edits a service on node-2 only. Each health report carries an *overall
-digest* of the settings that should be equal. (So does each handshake, for members of earlier
-versions.) The other nodes see a new digest that is not their own, and ask node-2 once for the
-digest of each key. From those digests they learn which keys differ. Every node judges all members,
-since drift also decides who campaigns first.
+digest* of the node's settings, files and version. (So does each handshake, for members of earlier
+versions.) The other nodes see a new digest that is not their own, and ask node-2 once for its
+*manifest*, the digest of each key. From it they learn which keys differ. Every node judges all
+members, since drift also decides who campaigns first.
 
 A plain digest would let anyone test guesses of a secret. So the overall digest has two parts:
 
@@ -32,11 +37,13 @@ from nefia.api.cluster import GetSettings
 from nefia.api.remarks.drift import ConfigDrift, OperatorKeysDiffer
 from nefia.base.clock import NodeClock, next_tick, sleep
 from nefia.base.errors import NefiaError
+from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.base.text import listed, printable
 from nefia.config.diff import differing
 from nefia.net.call import Call
 from nefia.net.calls import Calls
 from nefia.net.handshake import Welcome
+from nefia.node.monitors.applied_files import AppliedFiles
 from nefia.node.placement.member_health import MAX_REASON_CHARACTERS, MemberHealth
 from nefia.node.replication.forwarding import Forwarder
 from nefia.node.settings import (
@@ -76,7 +83,29 @@ class SaltedDigests:
     digests: dict[str, str]
 
 
-ALL_DIGESTS = Call(
+@frozen
+class Manifest:
+    """One node's digests, under the salt of the node that has asked."""
+
+    digests: dict[str, str]
+    """Those of its loaded settings, and of the files on its disk."""
+    applied: dict[str, str] = field(factory=dict)
+    """For each edited file, the digest that it has in the node's version."""
+
+    @property
+    def version(self) -> dict[str, str]:
+        return self.digests | self.applied
+
+
+MANIFEST = Call(
+    52,
+    DigestsWanted,
+    Manifest,
+    level=TRIALS_LEVEL,
+    max_answer_bytes=2 * MAX_DIGESTS_BYTES,
+    witness_may_ask=False,
+)
+ALL_DIGESTS = Call(  # What 0.10.0 asks and answers. Its version is its disk.
     50,
     DigestsWanted,
     SaltedDigests,
@@ -86,30 +115,39 @@ ALL_DIGESTS = Call(
 
 
 class DriftMonitor:
-    """Compares the members' settings with the leader's, once `attach` has been called.
+    """Compares the members with the leader's version, once `attach` has been called.
 
     `machine` names an embedding program's state machine, or is "". Peers read it from `digest`
-    (`Welcome.machine`). `key` is this node's key for its stamp.
+    (`Welcome.machine`). `key` is this node's key for its stamp, and `saved` has the digests of the
+    files that an earlier daemon has applied.
     """
 
     _health: MemberHealth
 
     def __init__(
-        self, clock: NodeClock, digests: Mapping[str, str], machine: str, key: bytes
+        self,
+        clock: NodeClock,
+        digests: Mapping[str, str],
+        machine: str,
+        key: bytes,
+        saved: Mapping[str, str] | None = None,
     ) -> None:
         self._clock = clock
         self._machine = machine
         self._key = key
         self._salt = secrets.token_bytes(SALT_BYTES)
-        self._known: dict[str, tuple[str, Mapping[str, str]]] = {}
-        """For each other member, the digest that it last had, and the digests of its keys under
-        this node's salt."""
+        self._known: dict[str, tuple[str, Manifest]] = {}
+        """For each other member, the overall digest that it last had, and its manifest."""
         self._has_reader = False
         """True once somebody waits in `until_files_wanted`. An embedded node has no files."""
         self._files_wanted = trio.Event()
         self._files_read = trio.Event()
         """Set after the next reading of the files."""
-        self._set(digests)
+        self._to_apply: set[str] = set()
+        """What `apply_files` has named since the last reading began."""
+        self._raw = dict(digests)
+        self._files = AppliedFiles(_files_in(digests), saved or {})
+        self._derive()
 
     def attach(
         self,
@@ -123,29 +161,92 @@ class DriftMonitor:
         self._met = met
         self._forwarder = forwarder
         self._calls = calls
-        calls.serve(ALL_DIGESTS, self._answer)
+        calls.serve(MANIFEST, self._answer)
+        calls.serve(ALL_DIGESTS, self._answer_older)
         member_health.update(settings=self.digest)
 
-    async def _answer(self, peer: str, asked: DigestsWanted) -> SaltedDigests:
+    async def _answer(self, peer: str, asked: DigestsWanted) -> Manifest:
         await self._reread_scripts()
-        return SaltedDigests(_salted(self._raw, asked.salt))
+        return self._manifest(asked.salt)
+
+    async def _answer_older(self, peer: str, asked: DigestsWanted) -> SaltedDigests:
+        return SaltedDigests((await self._answer(peer, asked)).digests)
+
+    def _manifest(self, salt: bytes) -> Manifest:
+        return Manifest(_salted(self._raw, salt), _salted(self._files.replaced_by_edits, salt))
+
+    # This node's settings and files.
 
     def update(self, digests: Mapping[str, str]) -> None:
-        """Set the digest of each key after a reload."""
-        self._set(digests)
+        """Set the digest of each key after a push or a reload, which makes them the version."""
+        self._raw = dict(digests)
+        self._files = AppliedFiles(_files_in(digests), saved={})
+        self._files_wanted.set()  # The reader saves the version.
+        self._publish()
+
+    def update_files(self, files: Mapping[str, str], applied: Iterable[str] = ()) -> None:
+        """Replace the digests that `file_digests` makes, of which those in `applied` are no edits.
+
+        No push can apply a file that it does not copy, such as a unit's. So a change of that file
+        on the leader counts as applied, since its services may well use it at once.
+        """
+        changed = [key for key, digest in files.items() if digest != self._raw.get(key)]
+        self._raw = {key: it for key, it in self._raw.items() if not _is_file(key)} | dict(files)
+        self._files.see(_files_in(files))
+        self._files.apply(applied)
+        if self._health.node_id == self._health.leader_id:
+            self._files.apply(key for key in changed if not self._is_pushed(key))
+        self._derive()
+        self._adopt_edits()
+        self._publish()
+
+    def _adopt_edits(self) -> None:
+        """Apply each edit that the leader's version has, or that no other server contradicts.
+
+        Servers with equal files need no reload to be without drift, and nor does a single server.
+        """
+        health = self._health
+        others = [*map(self._manifest_of, health.members - {health.node_id})]
+        leaders = self._manifest_of(health.leader_id)
+
+        def is_agreed(key: str) -> bool:
+            own = self._own.digests[key]
+            if leaders and leaders.version.get(key) == own:
+                return True
+            return all(each and each.digests.get(key, own) == own for each in others)
+
+        if agreed := [*filter(is_agreed, self._own.applied)]:
+            self._files.apply(agreed)
+            self._publish()
+
+    def _publish(self) -> None:
+        self._derive()
         self._health.update(settings=self.digest)
 
-    def _set(self, digests: Mapping[str, str]) -> None:
-        self._raw = dict(digests)
-        self._own = _salted(digests, self._salt)
-        hidden = {key: it for key, it in digests.items() if isinstance(it, SecretDigest)}
-        public = sorted((key, it) for key, it in digests.items() if key not in hidden)
+    def _derive(self) -> None:
+        self._own = self._manifest(self._salt)
+        hidden = {key: it for key, it in self._raw.items() if isinstance(it, SecretDigest)}
+        public = sorted((key, it) for key, it in self._raw.items() if key not in hidden)
         overall = digest_of(public)
         if hidden:
-            overall += _STAMP + _keyed(repr(sorted(hidden.items())), self._key)
+            stamped = sorted(hidden.items()) + sorted(self._files.replaced_by_edits.items())
+            overall += _STAMP + _keyed(repr(stamped), self._key)
         if self._machine:
             overall += f"/{self._machine}"
         self.digest = overall
+
+    def applied_files(self) -> Mapping[str, str]:
+        """Return the digests of the files in this node's version, if the files are watched."""
+        return self._files.digests if self._has_reader else {}
+
+    def apply_files(self, *names: str) -> None:
+        """Make these files, or the files of these services, a part of the version as they are now.
+
+        A file is named by its absolute path. It takes effect with the next reading, which begins.
+        """
+        if self._has_reader:
+            self._to_apply.update(names)
+            self._files_wanted.set()
 
     @property
     def digests(self) -> dict[str, str]:
@@ -154,21 +255,22 @@ class DriftMonitor:
         public.pop(PIN, None)
         return {key: str(it) for key, it in public.items()}  # msgspec encodes no subclass.
 
-    def update_files(self, files: Mapping[str, str]) -> None:
-        """Replace the digests that `file_digests` makes."""
-        self.update({key: it for key, it in self._raw.items() if not _is_file(key)} | dict(files))
-
     async def until_files_wanted(self) -> None:
         self._has_reader = True
         await self._files_wanted.wait()
 
     @contextmanager
-    def reading_files(self) -> Iterator[None]:
-        """Wrap each reading of the files. It serves those who have asked before it began."""
+    def reading_files(self) -> Iterator[set[str]]:
+        """Wrap each reading of the files. It serves those who have asked before it began.
+
+        It yields what they have named to `apply_files`.
+        """
         done = self._files_read
+        names = self._to_apply
+        self._to_apply = set()
         self._files_read = trio.Event()
         self._files_wanted = trio.Event()
-        yield
+        yield names
         done.set()
 
     @property
@@ -182,8 +284,11 @@ class DriftMonitor:
             with self._clock.deadline_scope(self._clock.now() + REREAD_SECONDS):
                 await self._files_read.wait()
 
+    # The comparison.
+
     async def other_scripts_on(self, peers: Iterable[str]) -> dict[str, list[str]]:
-        """Return for each of these members the services' scripts that differ from this node's now.
+        """Return for each of these members the services' scripts that are now neither as in this
+        node's version nor as on its disk.
 
         A member that does not answer counts as it was last known.
         """
@@ -194,10 +299,12 @@ class DriftMonitor:
             nursery.start_soon(self._reread_scripts)
             for peer in found:
                 nursery.start_soon(self._fetch, peer, self._digest_of(peer))
-        for peer in found:
-            _, settings = self._known.get(peer, ("", {}))
-            shared = [key for key in self._scripts if key in settings]
-            found[peer] = [key for key in shared if settings[key] != self._own[key]]
+        own = self._own
+        for peer in found.keys() & self._known.keys():
+            _, theirs = self._known[peer]
+            for key in self._scripts:
+                if theirs.digests.get(key) not in (None, own.digests[key], own.applied.get(key)):
+                    found[peer].append(key)
         return found
 
     async def run(self) -> None:
@@ -216,13 +323,14 @@ class DriftMonitor:
                 for peer in health.connected():
                     if (digest := self._digest_of(peer)) == self.digest:
                         self._known[peer] = digest, self._own
-                    elif self._settings_of(peer) is None:
+                    elif self._manifest_of(peer) is None:
                         nursery.start_soon(self._fetch, peer, digest)
+            self._adopt_edits()
             if health.own.may_lead and (keys := self._keys_of(health.node_id)) is not None:
                 health.update(drift=_in_words(keys))
             health.refresh()
             deadline = next_tick(self._clock, CHECK_SECONDS)
-            if any(self._settings_of(peer) is None for peer in health.connected()):
+            if any(self._manifest_of(peer) is None for peer in health.connected()):
                 deadline = min(deadline, self._clock.now() + pause)
                 pause = min(2 * pause, CHECK_SECONDS)
             else:
@@ -235,7 +343,7 @@ class DriftMonitor:
         before = logged = None
         while True:
             await sleep(self._clock, CHECK_SECONDS)
-            keys = self._keys_of(self._health.node_id)
+            keys = self._leaders_edits() or self._keys_of(self._health.node_id)
             if keys == before and keys != logged:
                 logged = keys
                 if keys:
@@ -244,15 +352,19 @@ class DriftMonitor:
 
     async def _fetch(self, peer: str, digest: str) -> None:
         try:
-            if self._health.own.may_lead and self._calls.knows(peer, ALL_DIGESTS):
-                asked = DigestsWanted(self._salt)
-                found = (await self._calls.ask(peer, ALL_DIGESTS, asked, ASK_SECONDS)).digests
-            else:
-                answer = await self._forwarder.ask(peer, GetSettings(), ASK_SECONDS)
-                found = _salted(answer.settings, self._salt)
-            self._known[peer] = digest, found
+            self._known[peer] = digest, await self._ask(peer)
         except NefiaError as error:
             _log.debug("settings_not_compared", peer=peer, reason=error.message)
+
+    async def _ask(self, peer: str) -> Manifest:
+        calls = self._calls
+        if not self._health.own.may_lead:
+            public = await self._forwarder.ask(peer, GetSettings(), ASK_SECONDS)
+            return Manifest(_salted(public.settings, self._salt))
+        asked = DigestsWanted(self._salt)
+        if calls.knows(peer, ALL_DIGESTS) and not calls.knows(peer, MANIFEST):
+            return Manifest((await calls.ask(peer, ALL_DIGESTS, asked, ASK_SECONDS)).digests)
+        return await calls.ask(peer, MANIFEST, asked, ASK_SECONDS)
 
     def _digest_of(self, node_id: str) -> str:
         """Return the member's latest digest, or "" if it has never been met."""
@@ -265,29 +377,32 @@ class DriftMonitor:
         last_digest, _ = self._known.get(node_id, ("", None))
         return last_digest
 
-    def _settings_of(self, node_id: str) -> Mapping[str, str] | None:
-        """Return the member's digest of each key, or None if they have yet to be fetched."""
+    def _manifest_of(self, node_id: str) -> Manifest | None:
+        """Return the member's manifest, or None if it has yet to be fetched."""
         digest = self._digest_of(node_id)
         if digest == self.digest:
             return self._own
-        known_digest, settings = self._known.get(node_id, ("", None))
-        return settings if known_digest == digest else None
+        known_digest, manifest = self._known.get(node_id, ("", None))
+        return manifest if known_digest == digest else None
 
     def _keys_of(self, node_id: str) -> list[str] | None:
-        """Return the keys in which the member differs from the leader, or None if not known yet."""
+        """Return the keys in which the member differs from the leader's version, or None if they
+        are not known yet. For the leader itself, see `_leaders_edits`."""
         health = self._health
         pair = node_id, health.leader_id
         digests = [*map(self._digest_of, pair)]
         if not all(digests) or digests[0] == digests[1]:
             return []
-        own, leaders = map(self._settings_of, pair)
-        if own is None or leaders is None:
+        of_member, of_leader = map(self._manifest_of, pair)
+        if of_member is None or of_leader is None:
             # Stamps always differ, so they are no sign of drift in a member that cannot be asked.
-            can_ask = all(self._met(each) for each in pair if self._settings_of(each) is None)
+            can_ask = all(self._met(each) for each in pair if self._manifest_of(each) is None)
             public_parts = {digest.partition(_STAMP)[0] for digest in digests}
             if len(public_parts) == 1 and not can_ask:
                 return []
             return None
+        own = of_member.digests
+        leaders = of_leader.version
         if own == leaders:
             return []
         reports = map(health.report_of, pair)
@@ -302,8 +417,19 @@ class DriftMonitor:
         ]
         return _with_whole_services([*dict.fromkeys(keys)], own, leaders)
 
+    def _leaders_edits(self) -> list[str]:
+        """If this node is the leader, return the files in which it differs from its own version."""
+        if self._health.node_id != self._health.leader_id:
+            return []
+        return [*dict.fromkeys(key.removesuffix("/") for key in self._own.applied)]
+
+    @property
+    def leaders_drift(self) -> str:
+        """Those files in words."""
+        return _in_words(self._leaders_edits())
+
     def drift_of(self, node_id: str) -> str:
-        """Return in words how the member's settings differ from the leader's, or ""."""
+        """Return in words the drift that counts against the member's eligibility, or ""."""
         health = self._health
         keys = self._keys_of(node_id)
         report = health.report_of(node_id)
@@ -313,15 +439,14 @@ class DriftMonitor:
 
     def keys_unlike_leader(self) -> list[str]:
         """Return the keys in which this node is known to differ from the leader, or, on the leader,
-        from every other server."""
+        from its version or from every other server."""
         health = self._health
         if health.node_id != health.leader_id:
             return self._keys_of(health.node_id) or []
         reports = {peer: health.report_of(peer) for peer in health.connected()}
         found = [self._keys_of(peer) or [] for peer, it in reports.items() if it and it.may_lead]
-        if not found:
-            return []
-        return [key for key in found[0] if all(key in keys for keys in found)]
+        of_all = [key for key in found[0] if all(key in keys for keys in found)] if found else []
+        return [*dict.fromkeys([*self._leaders_edits(), *of_all])]
 
     def unpushed_edits(self) -> list[str]:
         """Return those of `keys_unlike_leader` that a push would make equal."""
@@ -336,7 +461,7 @@ class DriftMonitor:
 
     @property
     def warning(self) -> ConfigDrift | None:
-        """The warning for the status, if drift is known. A leader's is about the other members."""
+        """The warning for the status, if drift is known. A leader's is about all members."""
         health = self._health
         node_id = health.node_id
         leader_id = health.leader_id
@@ -345,9 +470,12 @@ class DriftMonitor:
         else:
             judged = [node_id] if self._met(leader_id) else []
         found = {each: self.drift_of(each) for each in judged if self._keys_of(each)}
+        keys = dict.fromkeys(key for each in found for key in self._keys_of(each) or ())
+        if edits := self._leaders_edits():
+            found[node_id] = self.leaders_drift
+            keys |= dict.fromkeys(edits)
         if not found:
             return None
-        keys = dict.fromkeys(key for each in found for key in self._keys_of(each) or ())
         digests = {key: it for key in keys if isinstance(it := self._raw.get(key), FileDigest)}
         unpushed = tuple(path for path, digest in digests.items() if not digest.is_pushed)
         push_helps = any(map(self._is_pushed, keys))
@@ -362,8 +490,8 @@ class DriftMonitor:
         """The warning if a connected member pins another operator key than this node."""
         health = self._health
         digest_of_no_pin = _keyed("", self._salt)
-        settings = {each: self._settings_of(each) for each in [health.node_id, *health.connected()]}
-        pins = {node_id: it[PIN] for node_id, it in settings.items() if it and PIN in it}
+        known = {each: self._manifest_of(each) for each in [health.node_id, *health.connected()]}
+        pins = {name: it.digests[PIN] for name, it in known.items() if it and PIN in it.digests}
         if len(set(pins.values())) <= 1:
             return None
         groups: dict[str, list[str]] = {}
@@ -376,6 +504,10 @@ class DriftMonitor:
 def _is_file(key: str) -> bool:
     """An image is compared like a file: only if both sides have it."""
     return key.startswith(("/", IMAGE))
+
+
+def _files_in(digests: Mapping[str, str]) -> dict[str, str]:
+    return {key: digest for key, digest in digests.items() if _is_file(key)}
 
 
 def _with_whole_services(

@@ -113,6 +113,8 @@ class GuardClient:
     ) -> None:
         self.on_lease: Callable[[float], None] = lambda lease_end: None
         self.on_remains: Callable[[], None] = lambda: None
+        self.applied_files: Callable[[], Mapping[str, str]] = dict
+        """Returns the digests of the files in the version of the node, which may restart."""
         self.remains: dict[str, Remains] = {}
         self.kept: frozenset[str] = frozenset()
         self._inherited = {each.name for each in services if each.is_external}

@@ -1,6 +1,6 @@
 """The daemon's objects for the services that the guard runs."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
@@ -69,6 +69,7 @@ class GuardLink(Looker, Protocol):
     remains: dict[str, Remains]
     promotions: Promotions
     failed_stops: FailedStops
+    applied_files: Callable[[], Mapping[str, str]]
 
     @property
     def configured(self) -> Sequence[ServiceConfig]: ...
@@ -100,6 +101,9 @@ class ExternalService[C: ServiceConfig]:
         self._unintended: list[str] = []
         """The paths that had other digests at its last start. To refuse that start would turn a
         crash into an outage, so status has a fault."""
+        self._edits: dict[str, bytes] = {}
+        """Those of `_files` that were not as in the node's version, as after a failover to a
+        standby with edits."""
         self._reads = trio.CapacityLimiter(MAX_READS)
         self._failed = trio.Event()
         self._failure = ""
@@ -136,7 +140,12 @@ class ExternalService[C: ServiceConfig]:
             self._intended = files
         changed = (path for path, it in files.items() if self._intended.get(path, it) != it)
         self._unintended = [path.removesuffix("/") for path in changed]
+        self._edits = self._unlike_version(files)
         self._files = files
+
+    def _unlike_version(self, files: dict[str, bytes]) -> dict[str, bytes]:
+        applied = self._guard.applied_files() if files else {}
+        return {path: it for path, it in files.items() if applied.get(path) not in (None, it.hex())}
 
     async def _with_env_file(self) -> ServiceConfig:
         """The guard reads no files, so it gets all variables as `env`. Raises ServiceFailed."""
@@ -269,6 +278,7 @@ class ExternalService[C: ServiceConfig]:
         self.config = cast(C, config)
         self._intended = None
         self._unintended = []
+        self._edits = {}
         return True
 
     async def refresh(self) -> bool:
@@ -279,9 +289,10 @@ class ExternalService[C: ServiceConfig]:
         return f"a service of kind {self.config.kind} has nothing to reload"
 
     def status(self) -> ServiceDetail:
-        if not self._unintended:
+        edits = [path.removesuffix("/") for path in self._unlike_version(self._edits)]
+        if not (self._unintended or edits):
             return self.detail
-        fault = UnpushedFilesRun(self.config.name, listed(self._unintended))
+        fault = UnpushedFilesRun(self.config.name, listed(self._unintended or edits))
         return self.detail.with_remarks(fault)
 
     def has_failed(self, detail: str) -> None:
@@ -489,6 +500,7 @@ class UnitService(ExternalService[SystemdConfig]):
         if why_not is None:
             self._intended = files
             self._unintended = []
+            self._edits = {}
             self._is_outdated = False
             if self.config.reload:  # Otherwise the push of these files still has to test a start.
                 self._files = files
