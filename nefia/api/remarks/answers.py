@@ -28,7 +28,8 @@ class DevicesSilent(StatusWarning, tag="tunnel_devices_silent"):
     devices: int
     """How many devices were connected just before."""
     after_move: bool
-    """True if no device has connected since the tunnel started on that node."""
+    """True if no device has connected since the tunnel started on that node. Its switch port or
+    hypervisor may then drop the virtual IP."""
 
     def fact(self) -> str:
         if self.after_move:

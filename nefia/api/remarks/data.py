@@ -37,7 +37,8 @@ class DataNotAccepted(DataFault, tag="data_not_accepted"):
     step = "run `nefia data accept` on the server that has the newest data"
     path: str
     is_after_recovery: Public[bool] = False
-    """The cluster was recovered or restored, and may have forgotten that the data has moved."""
+    """The cluster was recovered or restored, and may have forgotten that the data has moved. The
+    command then needs `--accept-loss`."""
 
     def fact(self) -> str:
         since = " since the cluster was recovered or restored" if self.is_after_recovery else ""
@@ -128,7 +129,8 @@ class DataUndeclared(Fault, tag="data_undeclared"):
     file: str
     """One of the files."""
     shares: tuple[str, ...]
-    """The service's `shared_data`."""
+    """The service's `shared_data`. If the files belong there, the program's own configuration has
+    to name that directory."""
 
     def chosen_step(self) -> str:
         if not self.shares:

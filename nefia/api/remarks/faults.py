@@ -158,7 +158,8 @@ class NodeUnfit(StatusFault, tag="node_unfit"):
 
 
 class ServiceDown(StatusFault, tag="service_down"):
-    """A service that no operator has stopped does not run on the leader."""
+    """A service that no operator has stopped does not run on the leader. Without an error, it may
+    only need more time to start."""
 
     headline = "service {service} is down"
     step = (

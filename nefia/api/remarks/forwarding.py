@@ -37,7 +37,8 @@ class DockerFirewallOff(Notice, tag="docker_firewall_off"):
     )
     step = f"see to it that no file in /etc/sysctl.d sets net.ipv4.ip_forward. {_THEN_REBOOT}"
     in_container: bool
-    """Whether nefia runs in a container, whose host `prepare-host` has prepared."""
+    """Whether nefia runs in a container, on whose host `scripts/prepare-host` wrote that line
+    before 0.6. Running it again takes the line out."""
 
     def chosen_step(self) -> str:
         if self.in_container:

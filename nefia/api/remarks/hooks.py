@@ -14,8 +14,8 @@ class HookLinkMissing(MachineFault, tag="hook_link_missing"):
     headline = "{node} lacks the interface {interface} that {service} needs"
     step = (
         "make the hook fit all machines, as with `-s NETWORK ! -o %i` in a NAT rule, and change "
-        "`PostDown` alike. If the interface exists only while the services run, add this code to "
-        "`ignore_warnings`"
+        "`PostDown` alike. `ip link` on {node} shows what it has. If the interface exists only "
+        "while the services run, add this code to `ignore_warnings`"
     )
     lasts_seconds = 60.0  # After a boot, other programs may still be making their interfaces.
     subject_fields = ("node", "service", "interface")

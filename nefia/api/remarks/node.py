@@ -321,7 +321,7 @@ class LeaseReturned(Notice, tag="lease_returned"):
     """How often that has happened in the last `within_seconds`."""
     within_seconds: float
     udp_works: bool
-    """False if no member has answered by UDP."""
+    """False if no member has answered by UDP, as when the Raft port is open only for TCP."""
 
     def fact(self) -> str:
         return (
@@ -389,14 +389,17 @@ class UnprovenCluster(StatusWarning, tag="unproven_cluster"):
     error: str
 
 
+_DECIDE = (
+    "decide which cluster to keep. If it is this one, stop the daemons of the other, and move "
+    "their data away. If it is the other, stop each daemon of this one"
+)
+
+
 class DuplicateCluster(StatusWarning, tag="duplicate_cluster"):
     """This cluster runs no services, and yields to `other`, which is null if it has another CA."""
 
     headline = "the services do not run, because there is a second cluster"
-    step = (
-        "decide which cluster to keep. If it is the other, stop each daemon of this one, empty its "
-        "data directory and start it again; {then_join}"
-    )
+    step = f"{_DECIDE}, move its data away, and add its node to the other"
     scope = "cluster"
     explains = ("service_down", "no_leader")
     own: Public[str]
@@ -411,17 +414,12 @@ class DuplicateCluster(StatusWarning, tag="duplicate_cluster"):
             f"cluster, {self.own}, yields to it: its services do not run"
         )
 
-    @property
-    def then_join(self) -> str:
-        return self.how_to_join or "none of its nodes answers now"
-
     def chosen_step(self) -> str:
-        if self.other is not None:
-            return self.step
-        return (
-            "decide which cluster to keep. If it is the other, stop each daemon of this one, move "
-            "its data, nefia.yaml and certificates away; {then_join}"
-        )
+        reset = "empty its data directory and start it again"
+        if self.other is None:
+            reset = "move its data, nefia.yaml and certificates away"
+        join = "{how_to_join}" if self.how_to_join else "none of its nodes answers now"
+        return f"{_DECIDE}, {reset}; {join}"
 
 
 class StateDiverged(StatusWarning, tag="state_differs"):

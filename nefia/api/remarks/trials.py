@@ -32,8 +32,8 @@ class VersionReverted(Notice, tag="version_reverted"):
     headline = "version {version} of the configuration has failed, and was rolled back"
     says = "version {version} has failed, so the files of version {to} are in force again: {error}"
     step = (
-        "correct the failed version, and push again. `nefia config diff {to} {version}` shows its "
-        "changes"
+        "correct the failed version, and push again. `nefia config diff {last_good} {version}` "
+        "shows its changes"
     )
     alerts = True
     scope = "cluster"
@@ -45,6 +45,10 @@ class VersionReverted(Notice, tag="version_reverted"):
     to: int
     """The last good version."""
     error: str
+
+    @property
+    def last_good(self) -> int:
+        return self.to
 
     def has_lapsed(self, age_seconds: float) -> bool:
         return True

@@ -23,13 +23,14 @@ class UnitNotReloaded(StatusWarning, tag="unit_not_reloaded"):
 class UnitPartsUnlisted(MachineFault, tag="unit_parts_unlisted"):
     """A unit's work is done by other units, which are not in `services:`.
 
-    That includes a helper which only this unit starts, and which its stop leaves running.
+    That includes a helper which only this unit starts, and which its stop leaves running. Each
+    needs a service of its own, with `kind: systemd`.
     """
 
     headline = "parts of {unit} can run on every node"
     step = (
-        "add to `services:`, before {unit} or in its place: `{entries}`. If one is meant to run on "
-        "every node, enable it instead"
+        "add to `services:`, before {unit} or in its place: `{services}`. If one is meant to run "
+        "on every node, enable it instead"
     )
     scope = "cluster"
     subject_fields = ("unit",)
@@ -42,7 +43,8 @@ class UnitPartsUnlisted(MachineFault, tag="unit_parts_unlisted"):
     says = "{unit} leaves its work to {parts}, which can start on any node and fail unnoticed"
 
     @property
-    def entries(self) -> list[str]:
+    def services(self) -> list[str]:
+        """A service with `kind: systemd` for each of the other units."""
         return [_entry_of(part, self.data_keys.get(part, {})) for part in self.parts]
 
     @property
