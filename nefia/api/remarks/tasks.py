@@ -260,11 +260,10 @@ class CommandOverdue(Notice, tag="command_overdue"):
     that host wait."""
 
     headline = "a command of the queue {queue} is overdue"
-    advice = "nefia queue show {task} prints the command"
-    remedy = (
-        "Read the task with `nefia queue show ID`. If the command hangs, `nefia queue cancel ID` "
-        "stops it. If its host is gone for good, add `--abandon`. If such commands take that long, "
-        "give the worker a `--time-limit`."
+    step = (
+        "read the task with `nefia queue show {task}`. If the command hangs, `nefia queue cancel "
+        "{task}` stops it. If its host is gone for good, add `--abandon`. If such commands take "
+        "that long, give the worker a `--time-limit`"
     )
     alerts = True
     scope = "cluster"
