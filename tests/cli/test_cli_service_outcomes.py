@@ -4,6 +4,7 @@ import time
 
 import pytest
 
+from nefia.base.errors import NoLeader
 from tests.cli.fake_daemon import FakeDaemon, run
 
 OUTPUTS = [(), ("-o", "json")]
@@ -35,3 +36,24 @@ def test_a_command_outwaits_the_leaders_wait_for_a_service(tmp_path, monkeypatch
     monkeypatch.setattr("nefia.cli.framework.SLOW_SECONDS", 0.01)
     with FakeDaemon(tmp_path, **{f"service_{command}": answer_after_loading}):
         assert run("service", command, "db").exit_code == 0
+
+
+@pytest.mark.parametrize("first", ["stopped", "waiting"])
+@pytest.mark.parametrize("last", ["running", "waiting"])
+@pytest.mark.parametrize("form", ["table", "json"])
+def test_a_start_is_followed_to_the_next_leader(tmp_path, monkeypatch, first, last, form):
+    monkeypatch.setattr("nefia.cli.service.POLL_SECONDS", 0)
+    monkeypatch.setattr("nefia.cli.service.MOVE_SECONDS", 60 if last == "running" else 0.1)
+    states = iter([None, "waiting", "starting"])
+
+    def services(request):
+        if state := next(states, last):
+            return {"node_id": "node-3", "services": [{"name": "shop", "state": state}]}
+        return NoLeader("an election is under way")
+
+    on_old_leader = {"name": "shop", "state": first, "error": "bring node-3 back"}
+    answer = {"changed": True, "service": on_old_leader}
+    with FakeDaemon(tmp_path, service_start=answer, service_list=services):
+        result = run("service", "start", "shop", "-o", form)
+    assert (result.exit_code == 0) == (last == "running")
+    assert last in result.output

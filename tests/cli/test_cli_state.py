@@ -387,9 +387,13 @@ def test_a_lingering_service_is_explained(tmp_path: Path, command: str, error: s
 
 
 def test_a_service_that_does_not_start_says_why(tmp_path: Path) -> None:
-    answer = {"changed": True, "service": {"state": "waiting", "error": "eth0 is down"}}
+    answer = {
+        "changed": True,
+        "service": {"state": "waiting", "error": "eth0 is down", "failures": 1},
+    }
     result, _ = ask(tmp_path, "service_start", answer, "service", "start", "hub")
     assert "eth0 is down" in result.output
+    assert result.exit_code != 0
 
 
 @pytest.mark.parametrize(
@@ -399,10 +403,3 @@ def test_the_error_of_a_service_that_runs_again_is_marked_as_past(tmp_path, stat
     service = {"name": "app", "kind": "command", "state": state, "since_ms": 0, "term": 2}
     listed = {"node_id": "n", "services": [service | {"error": "no disk", "failures": 0}]}
     assert shown in ask(tmp_path, "service_list", listed, "service", "list")[0].stdout
-
-
-def test_the_old_leaders_reason_for_waiting_is_not_shown(tmp_path):
-    error = "service shop waits for node-3, which has its data; bring node-3 back"
-    answer = {"changed": True, "service": {"state": "stopped", "error": error}}
-    result, _ = ask(tmp_path, "service_start", answer, "service", "start", "shop")
-    assert result.output == "shop starts with the next leader. See nefia service list.\n"

@@ -1,11 +1,19 @@
 """`nefia service`: list and control the services that the leader runs."""
 
 import time
+from contextlib import suppress
 
 import click
 
-from nefia.api.cluster import ServiceList, ServiceReload, ServiceRestart, ServiceStart, ServiceStop
-from nefia.api.services import ScheduleStatus, ServiceStatus, stop_seconds
+from nefia.api.cluster import (
+    ServiceChanged,
+    ServiceList,
+    ServiceReload,
+    ServiceRestart,
+    ServiceStart,
+    ServiceStop,
+)
+from nefia.api.services import SETTLE_SECONDS, ScheduleStatus, ServiceStatus, stop_seconds
 from nefia.base.container import guard_log_command
 from nefia.base.errors import Conflict, NotFound, ServiceFailed
 from nefia.base.text import format_duration
@@ -14,6 +22,7 @@ from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import argument_or_option, changing, reading_state
 from nefia.cli.output import Cells, form, line, note, show, show_data, show_table
 from nefia.cli.service.logs import show_logs
+from nefia.client.attempts import TRANSIENT
 lazy from nefia.api.queue import RUN_PAYLOAD, QueuePush, key_of_run
 lazy from nefia.api.values import Json
 lazy from nefia.cli.queue.outcomes import show_outcome
@@ -21,6 +30,8 @@ lazy from nefia.cli.retries import through_failover
 
 POLL_SECONDS = 0.5
 """How often a command that waits for jobs asks the leader about them."""
+MOVE_SECONDS = 60.0
+"""How long `start` waits for the next leader to begin with the service."""
 
 _NAME = argument_or_option("name", "The service's name.", complete=service_names)
 
@@ -127,17 +138,35 @@ def warn_of_interrupted_jobs(cut_short_by: str) -> None:
 @changing
 @pass_setup
 def start(setup: Setup, name: str) -> None:
-    """Start a service that was stopped."""
-    if show_data(answer := setup.answer(ServiceStart(name))):
-        return
-    state = answer.result.service.state
-    if state == "stopped" and not answer.result.service.awaits_jobs:
-        # The services are moving, as to the new holder of their data.
-        line(f"{name} starts with the next leader. See nefia service list.")
-        return
-    line(f"{name} {'is' if answer.result.changed else 'was not stopped: it is'} {state}.")
-    if state != "running":
-        _explain(answer.result.service)
+    """Start a service that was stopped.
+
+    The command waits until it runs, and fails if it does not. The leader then keeps trying.
+    """
+    answer = setup.answer(ServiceStart(name))
+    changed = answer.result.changed
+    found = answer.result.service
+    shown: object = answer
+    if found.state in ("stopped", "waiting") and not (found.failures or found.awaits_jobs):
+        found = _with_next_leader(setup, found)
+        shown = ServiceChanged(changed, found)
+    if found.state != "running":
+        _explain(found)
+        raise ServiceFailed(f"{name} has been told to start, but is {found.state}", changed=changed)
+    show(shown, f"{name} {'is' if changed else 'was not stopped: it is'} running.")
+
+
+def _with_next_leader(setup: Setup, found: ServiceStatus) -> ServiceStatus:
+    """Wait for a service that may start with another leader, such as the new holder of its data."""
+    began = time.monotonic()
+    while found.state != "running" and found.wanted:
+        is_loading = found.state == "starting" and not found.failures
+        if time.monotonic() > began + (SETTLE_SECONDS if is_loading else MOVE_SECONDS):
+            break
+        time.sleep(POLL_SECONDS)
+        with suppress(*TRANSIENT):
+            services = setup.call(ServiceList()).services
+            found = next((each for each in services if each.name == found.name), found)
+    return found
 
 
 def _explain(service: ServiceStatus) -> None:
