@@ -35,6 +35,8 @@ class MarkedDirectory(Params):
     """Its absolute path."""
     is_shared: bool = False
     """It is in `shared_data`, and not in `data`."""
+    may_be_volume: bool = False
+    """An earlier service may mount this share on the leader alone."""
 
 
 class Accepted(Struct):

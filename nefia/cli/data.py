@@ -10,6 +10,7 @@ import click
 
 from nefia.api.cluster import GetStatus
 from nefia.api.data import AcceptedDirectory, DataAccept, DataList, MarkedDirectory
+from nefia.api.remarks.data import UNDER_THE_MOUNT
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound, Permission
 from nefia.base.text import without_controls
 from nefia.cli.field_options import field_option
@@ -80,7 +81,11 @@ def accept(
     try:
         for each in new:
             _mark(each, token)
-        marked = [MarkedDirectory(each.path, each.is_shared) for each in new]
+        always_mounted = _always_mounted(services, declared)
+        marked = [
+            MarkedDirectory(it.path, it.is_shared, it.is_shared and it not in always_mounted)
+            for it in new
+        ]
         # An --accept-loss for one directory must not also give up another.
         layout = {} if paths else layout_of(declared)
         request = DataAccept(marked, token, accept_loss, layout, local_data_of(services), holder)
@@ -105,6 +110,18 @@ def accept(
         line(f"{each.path} {what}{'' if each in new else ', as before'}.")
     for path in left:
         line(f"The services leave {path}.")
+
+
+def _always_mounted(
+    services: Sequence[ServiceConfig], declared: Mapping[str, list[Place]]
+) -> list[Place]:
+    """Return the places of the services before which nothing could mount a volume."""
+    places: list[Place] = []
+    for each in services:
+        places += declared.get(each.name, ())
+        if kind_of(each).may_mount:
+            break
+    return places
 
 
 def _tidy_marks(
@@ -149,8 +166,8 @@ def _require_mounted(place: Place, record: AcceptedDirectory | None) -> None:
     if record and not record.holder and not _has_token(record):
         raise Conflict(
             f"{place.path} is not the share that was accepted",
-            hint="mount it. Only if its data is lost for good, run nefia data accept "
-            f"--accept-loss {shlex.quote(place.path)}",
+            hint=f"mount it. {UNDER_THE_MOUNT}. Only if its data is lost for good, run nefia data "
+            f"accept --accept-loss {shlex.quote(place.path)}",
         )
 
 

@@ -1,6 +1,6 @@
 """The node's interface to the services, which the `services` package implements."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Container
 from contextlib import asynccontextmanager
 from functools import cached_property
 
@@ -85,6 +85,10 @@ class LeaderServices:
         """Return the services whose `data` this node holds."""
         return []
 
+    async def shares_on_own_disk(self) -> list[str]:
+        """Return the accepted `shared_data` that is really on this machine's own disk."""
+        return []
+
     def running_seconds(self, name: str) -> float:
         """Return for how long the service has been running here without a break, or 0."""
         return 0.0
@@ -96,6 +100,11 @@ class LeaderServices:
     async def undeclared_data(self) -> DataUndeclared | None:
         """Look whether a service writes outside its declared directories now."""
         return None
+
+    async def try_stops(self, names: Container[str] | None = None) -> bool:
+        """Restart those of these services, or of all, that only a stop would show to have
+        undeclared data. Return whether there were any."""
+        return False
 
     def status(self) -> list[ServiceStatus]:
         """Return the status of each service, in the configured order."""

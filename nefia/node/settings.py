@@ -6,7 +6,7 @@ file that the services use. `monitors.config_drift` compares them with the other
 
 import os
 import secrets
-from collections.abc import Callable, Collection, Container, Mapping
+from collections.abc import Callable, Collection, Container, Iterable, Mapping
 from contextlib import suppress
 from hashlib import blake2b
 from pathlib import Path
@@ -17,7 +17,7 @@ from nefia.base.errors import Permission
 from nefia.base.memory import usable_bytes
 from nefia.base.scripts import head_of
 from nefia.base.secret_files import clean_pem
-from nefia.config import Config, PeerConfig, RaftConfig, ServiceConfig, units
+from nefia.config import Config, PeerConfig, RaftConfig, ServiceConfig, edits, units
 from nefia.config.compared import ELF, is_compared, is_of_distribution, real_paths
 from nefia.config.files.named import with_named_files
 from nefia.config.files.reading import digests as tree_digests
@@ -239,6 +239,11 @@ def file_digests(config: Config) -> dict[str, str]:
         digest.is_code = path in code
         digests[path] = digest
     for service in config.services if config.cluster.may_lead else ():
+        for key, text in _edit_digests(service, config.services).items():
+            digest = FileDigest(text)
+            digest.is_pushed = False
+            digest.is_code = True
+            digests[key] = digest
         for name, value in kind_of(service).images():
             digests[IMAGE + name] = SecretDigest(digest_of(value))
     if config.path is not None and config.cluster.tls_enabled:
@@ -297,6 +302,18 @@ def _code_digests(service: ServiceConfig) -> dict[str, str]:
         # A file that only one node has is no drift, but a further drop-in must be.
         found[f"{units.DROP_INS / unit}.d"] = digest_of(units.drop_ins_of(unit))
     return found | script_digests(service, CODE_KEYS)
+
+
+def unit_digests(service: ServiceConfig, services: Iterable[ServiceConfig]) -> dict[str, str]:
+    """Return the digests of the code and the configuration that a unit would start with."""
+    code = {path: it for path, it in _code_digests(service).items() if is_compared(path)}
+    return code | _edit_digests(service, services)
+
+
+def _edit_digests(service: ServiceConfig, services: Iterable[ServiceConfig]) -> dict[str, str]:
+    """Return the part of `file_digests` for the configuration of one service's units."""
+    left_out = real_paths(it for each in services for it in (*each.declared.places, *each.files))
+    return {key: it for unit in service.units for key, it in edits.digests(unit, left_out).items()}
 
 
 def _content(path: Path) -> bytes | None:

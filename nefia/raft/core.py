@@ -310,8 +310,16 @@ class Raft:
         """
         self._require_leader(now)
         assert term > self.term
-        self.become_follower(term - 1, None, causes.NewEpoch())
-        self.become_candidate(causes.NewEpoch(), transfer=True)
+        self._succeed_itself(term, causes.NewEpoch())
+
+    def lead_again(self, now: float, reason: Cause) -> None:
+        """Campaign for the next term at once, if this node leads. See `begin_epoch`."""
+        if self._advance_clock(now) and self.leader:
+            self._succeed_itself(self.term + 1, reason)
+
+    def _succeed_itself(self, term: int, reason: Cause) -> None:
+        self.become_follower(term - 1, None, reason)
+        self.become_candidate(reason, transfer=True)
         self._finish_pass()
 
     def read(self, now: float, token: int) -> None:

@@ -224,7 +224,10 @@ class WritesAnywhere(Protocol):
     """A service that nothing confines to its declared directories: a unit."""
 
     async def undeclared_data(self) -> DataUndeclared | None:
-        """Look where it writes now."""
+        """Look where it writes now, and where it has saved."""
+
+    async def needs_a_stop(self) -> bool:
+        """Return whether it may save in an undeclared directory, which only a stop would show."""
 
 
 @runtime_checkable
@@ -266,6 +269,10 @@ class DataSource:
 
     def pinned_here(self) -> list[str]:
         """Return the services whose `data` this node holds."""
+        return []
+
+    async def shares_on_own_disk(self) -> list[str]:
+        """Return the accepted `shared_data` that is really on this machine's own disk."""
         return []
 
 

@@ -31,7 +31,8 @@ docs/design/fencing.md explains why this is safe.
 
 import math
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
+from contextlib import suppress
 from enum import Enum
 
 import structlog
@@ -90,6 +91,7 @@ force. They need some time, because fencing an embedded service kills the whole 
 AFTER_LAPSE = "the lease had lapsed, so it starts again once a change commits; check the disks"
 STILL_THERE = "the guard still finds parts of them, or is waiting for the kernel"
 TERM_IS_OVER = "this node will not lead its term again"
+TO_SEE_IT_SAVE = "nefia has yet to see where it saves its data"
 
 _log = structlog.get_logger("nefia.services")
 
@@ -674,6 +676,9 @@ class TenureManager(LeaderServices):
     def pinned_here(self) -> list[str]:
         return self._health.data.pinned_here()
 
+    async def shares_on_own_disk(self) -> list[str]:
+        return await self._health.data.shares_on_own_disk()
+
     def running_seconds(self, name: str) -> float:
         for each in self.supervisor.all:
             if each.name == name and each.state is ServiceState.RUNNING:
@@ -690,6 +695,16 @@ class TenureManager(LeaderServices):
             if isinstance(each, WritesAnywhere) and (fault := await each.undeclared_data()):
                 return fault
         return None
+
+    async def try_stops(self, names: Container[str] | None = None) -> bool:
+        has_restarted = False
+        for each in [it for it in self.supervisor.all if names is None or it.name in names]:
+            if isinstance(each.service, WritesAnywhere) and await each.service.needs_a_stop():
+                with suppress(NefiaError):  # It does not run, or a reload has removed it.
+                    self.supervisor.restart(each.name, TO_SEE_IT_SAVE)
+                    has_restarted = True
+                    await self.settle(each.name)
+        return has_restarted
 
     def view(self, name: str) -> ServiceStatus:
         self.supervisor.find(name)

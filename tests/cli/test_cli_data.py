@@ -142,6 +142,16 @@ def test_the_list_shows_holders_and_void_records(machine):
     assert len(json.loads(run("data", "list", "-o", "json").stdout)["directories"]) == 2
 
 
+@pytest.mark.parametrize("kind", ["command", "hook"])
+def test_a_share_may_be_a_volume_only_behind_a_service_that_can_mount(machine, kind):
+    keys = {"command": {"run": ["true"]}, "hook": {"on_promote": ["true"], "on_demote": ["true"]}}
+    first = {"name": "first", "kind": kind, **keys[kind]}
+    shop = {"name": "shop", "kind": "hook", "shared_data": [machine.uploads.path], **keys["hook"]}
+    machine.file.write_text(json.dumps({"services": [first, shop]}))
+    assert machine.accept().exit_code == 0
+    assert [each.may_be_volume for each in machine.asked.directories] == [kind == "hook"]
+
+
 def test_the_holder_is_passed_on(machine):
     assert machine.accept("--holder", "node-1").exit_code == 0
     assert (machine.asked.holder, machine.asked.accept_loss) == ("node-1", False)

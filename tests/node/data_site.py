@@ -83,6 +83,9 @@ class Directories:
     async def is_absent(self, path):
         return path in self.absent
 
+    async def is_on_own_disk(self, path):
+        return self.at(path) is not self.share
+
     async def identity_of(self, place):
         return self.at(place.path), self.mounts if place.is_shared else 0
 

@@ -27,6 +27,7 @@ from tests.node.data_site import (
     UPLOADS,
     DataSite,
     Directory,
+    Writer,
     refusal,
 )
 from tests.node.simulated import at_once, run_seed
@@ -411,6 +412,57 @@ async def test_only_a_forced_move_leaves_undeclared_data_behind(shared):
         assert "/var/lib/files" in said
         assert "--force" in said
         await shared.ask("n1", "transfer_leader", to="n2", force=True)
+    await holds(shared, {"files": "n2"}, seconds=0)
+
+
+async def test_a_switchover_is_called_off_if_the_stop_has_saved_undeclared_data(shared):
+    services = shared.up["n1"].node.services
+    fault = DataUndeclared("files", ("/var/lib/files",), "/var/lib/files/rows", (UPLOADS,))
+
+    async def saved_at_the_stop():
+        return None if shared.running() else fault
+
+    with patch.object(services, "undeclared_data", saved_at_the_stop):
+        assert "/var/lib/files" in await refusal(shared.ask("n1", "transfer_leader", to="n2"))
+        await holds(shared, {"files": "n1"})
+        assert starts_of_files(shared) == ["n1", "n1"]
+        assert not shared.up["n1"].node.member_health.placement.passed_over
+        await shared.ask("n1", "transfer_leader", to="n2", force=True)
+    await holds(shared, {"files": "n2"}, seconds=0)
+
+
+@pytest.mark.parametrize("action", ["drain", "remove_peer"])
+async def test_a_drain_or_a_removal_first_tries_the_stop_of_a_unit_that_may_save(shared, action):
+    fault = DataUndeclared("files", ("/var/lib/files",), "/var/lib/files/rows", (UPLOADS,))
+
+    async def undeclared_data(_):
+        return fault if len(starts_of_files(shared)) > 1 else None
+
+    with patch.multiple(
+        Writer,
+        create=True,
+        undeclared_data=undeclared_data,
+        needs_a_stop=AsyncMock(return_value=True),
+    ):
+        assert "/var/lib/files" in await refusal(shared.ask("n1", action, id="n1"))
+    await holds(shared, {"files": "n1"}, seconds=1)
+
+
+async def test_a_local_directory_that_passes_for_a_share_is_named_with_its_way_out(shared):
+    await shared.ask("n1", "service_stop", name="files")
+    share = shared.machines["n1"].share
+    local = shared.machines["n1"].local[UPLOADS] = Directory(share.content, share.tokens)
+    share.tokens = set()
+    shared.machines["n1"].is_mounted = False
+    await trio.sleep(5)
+    said = await refusal(shared.ask("n1", "transfer_leader", to="n2"))
+    assert "own disk of n1" in said
+    assert "cp -a" in said
+
+    share.tokens = local.tokens
+    shared.machines["n1"].is_mounted = True
+    await shared.ask("n1", "service_start", name="files")
+    await shared.ask("n1", "transfer_leader", to="n2")
     await holds(shared, {"files": "n2"}, seconds=0)
 
 

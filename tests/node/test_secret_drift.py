@@ -6,10 +6,17 @@ import pytest
 import trio
 from attrs import evolve
 
-from nefia.base.errors import Permission
-from nefia.config import load
+from nefia.base.errors import CannotServe, Permission
+from nefia.config import edits, load
 from nefia.node.monitors.config_drift import ALL_DIGESTS, SALT_BYTES, DigestsWanted
-from nefia.node.settings import KEY_NAME, Settings, config_digests, digest_of, file_digests
+from nefia.node.settings import (
+    KEY_NAME,
+    FileDigest,
+    Settings,
+    config_digests,
+    digest_of,
+    file_digests,
+)
 from nefia.tls.keystore import OPERATOR_PIN, write_file
 from nefia.tls.operator_key import new_files
 from tests.config.pushed_files import code_in_tmp  # noqa: F401
@@ -179,3 +186,24 @@ def test_the_key_of_the_stamp_is_private_and_outlives_the_daemon(etc):
     assert path.stat().st_mode & 0o777 == 0o600
     path.unlink()
     assert Settings.of(config).digest_key != key
+
+
+async def test_an_edit_of_a_units_configuration_is_drift_and_stops_a_switchover(three, etc):
+    def edited(exact, plain):
+        found = {f"/etc/knot{edits.EXAMINED}": FileDigest("")}
+        found[f"/etc/knot/knot.conf{edits.EXACT}"] = FileDigest(exact)
+        found[f"/etc/knot/knot.conf{edits.PLAIN}"] = FileDigest(plain)
+        for each in found.values():
+            each.is_pushed = False
+            each.is_code = True
+        return digests(etc) | found
+
+    await configure(three, n1=edited("a", "equal"), n2=edited("b", "equal"))
+    assert drift(three, "n1") is None
+
+    await configure(three, n1=edited("a", "other"))
+    assert drift(three, "n1").unpushed == ("/etc/knot/knot.conf",)
+    assert not drift(three, "n1").push_helps
+    assert await three.up["n2"].node.drift_monitor.other_files_on("n1") == ["/etc/knot/knot.conf"]
+    with pytest.raises(CannotServe, match=r"/etc/knot/knot\.conf"):
+        await three.ask("n1", "transfer_leader", to="n2")

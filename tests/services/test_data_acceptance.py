@@ -4,6 +4,7 @@
 """
 
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -64,6 +65,7 @@ class Node:
             connected=lambda: set(site.nodes) - site.down,
         )
         self.failing = ()
+        self.drift_monitor = SimpleNamespace(other_files_on=AsyncMock(return_value=[]))
         self.disk = Directories(site.share)
         self.keeper = DataKeeper(self, TrioNodeClock(), self.disk)
         self._site = site
@@ -78,14 +80,14 @@ class Node:
         self.keeper.configure(services)
         self.member_health.own.services = [each.name for each in services]
 
-    async def accept(self, path, *, accepts_loss=False, services=(), is_marked=True, holder=""):
+    async def accept(self, path, *, accepts_loss=False, services=(), is_marked=True, **options):
         token = f"{self.machine.applied_index}-{self.node_id}"
         place = Place(path, is_shared=path == UPLOADS)
         if is_marked:
             self.disk.at(path).tokens.add((place.is_shared, token))
         layout = layout_of(places_by_service(services))
         return await self.acceptance.accept(
-            [place], token, layout, {}, accepts_loss=accepts_loss, holder=holder
+            [place], token, layout, {}, accepts_loss=accepts_loss, **options
         )
 
     def _status(self):
@@ -296,6 +298,54 @@ class TestTheFirstAccept:
         site.n1.term = first_of_next_epoch(1)
         assert "may have lost the record" in await refusal(site.n1.accept(ROWS))
         await site.n1.accept(NEW_ROWS)
+
+
+class TestAShareIsProven:
+    @pytest.mark.parametrize("options", [{}, {"holder": "n1"}, {"accepts_loss": True}])
+    @pytest.mark.parametrize("down", [set(), {"n2", "n3"}])
+    async def test_no_option_makes_a_local_directory_a_share(self, site, options, down):
+        site.down = down
+        site.n1.disk.is_mounted = False
+        said = await refusal(site.n1.accept(UPLOADS, volumes=[UPLOADS], **options))
+        assert f"{UPLOADS} is no share" in said
+        assert "cp -a" in said
+        assert "--holder" not in said
+        assert site.holders() == {}
+
+    async def test_one_other_server_has_to_see_the_token(self, site):
+        site.n2.disk.is_mounted = site.n3.disk.is_mounted = False
+        assert "is no share" in await refusal(site.n1.accept(UPLOADS, holder="n1"))
+        site.n3.disk.is_mounted = True
+        await site.n1.accept(UPLOADS)
+        assert site.holders() == {UPLOADS: ""}
+
+    @pytest.mark.parametrize("options", [{"volumes": [UPLOADS]}, {"accepts_loss": True}])
+    async def test_a_volume_or_an_emergency_needs_only_a_mount(self, site, options):
+        site.n2.disk.is_mounted = site.n3.disk.is_mounted = False
+        await site.n1.accept(UPLOADS, **options)
+        assert site.holders() == {UPLOADS: ""}
+
+    async def test_a_mount_will_do_while_the_other_servers_are_down(self, site):
+        site.down = {"n2", "n3"}
+        assert "--holder n1" in await refusal(site.n1.accept(UPLOADS))
+        await site.n1.accept(UPLOADS, holder="n1")
+
+    async def test_a_single_server_needs_no_proof(self, site):
+        site.n2.may_lead = site.n3.may_lead = False
+        site.n1.disk.is_mounted = False
+        await site.n1.accept(UPLOADS)
+        assert site.holders() == {UPLOADS: ""}
+
+
+async def test_the_data_does_not_move_without_the_holders_configuration(pinned):
+    pinned.stop("shop")
+    pinned.n2.drift_monitor.other_files_on.return_value = ["/etc/shop/shop.conf"]
+    said = await refusal(pinned.n2.accept(ROWS))
+    assert "/etc/shop/shop.conf" in said
+    assert "on n1" in said
+    pinned.n2.drift_monitor.other_files_on.return_value = []
+    await pinned.n2.accept(ROWS)
+    assert pinned.holders() == {ROWS: "n2"}
 
 
 async def test_all_data_has_one_holder(pinned):

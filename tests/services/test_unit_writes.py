@@ -1,5 +1,7 @@
 """A unit that writes outside its declared directories has a fault for as long as it does."""
 
+import os
+import time
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -8,10 +10,14 @@ import trio
 from attrs import evolve
 
 from nefia.base.errors import GuardLost
+from nefia.config import units
+from nefia.config.packages import Package
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.guard.ipc import OpenFile
+from nefia.services.guarded import saved_files
 from nefia.services.guarded.external_service import UnitService
-from nefia.services.guarded.unit_writes import LONGEST_REST_SECONDS, LOOK_SECONDS
+from nefia.services.guarded.unit_writes import LONGEST_REST_SECONDS, LOOK_SECONDS, UnitWrites
+from tests.node.simulated import at_once
 
 pytestmark = pytest.mark.simulated
 
@@ -28,7 +34,9 @@ def guard():
 
     units = SimpleNamespace(end_of=end_of)
     looks = AsyncMock(return_value=(WAL,))
-    return SimpleNamespace(units=units, open_files=looks, now=trio.current_time, sleep=trio.sleep)
+    return SimpleNamespace(
+        units=units, open_files=looks, configured=[], now=trio.current_time, sleep=trio.sleep
+    )
 
 
 async def after_each_look(guard, looks, config=INFLUX):
@@ -88,3 +96,104 @@ async def test_a_planned_move_does_not_wait_for_the_watch(guard, looks, is_found
     service = UnitService(INFLUX, guard)
     assert not service.status().remarks
     assert bool(await service.undeclared_data()) == is_found
+
+
+class TestAUnitThatOnlySaves:
+    """mosquitto declares a share, and saves in /var/lib/mosquitto."""
+
+    @pytest.fixture(autouse=True)
+    def _scene(self, tmp_path, monkeypatch, guard):
+        self.shown = dict.fromkeys(("StateDirectory", "ReadWritePaths", "WorkingDirectory"), "")
+        self.shown |= {"Id": "mosquitto@other.service", "ActiveState": "active"}
+        self.now = time.time() - 100
+        monkeypatch.setattr("trio.to_thread.run_sync", at_once)
+        monkeypatch.setattr(units, "show_recent", lambda *_: [self.shown])
+        monkeypatch.setattr(saved_files, "package_of", lambda _: Package())
+        monkeypatch.setattr(saved_files, "STATE", tmp_path)
+        monkeypatch.setattr(saved_files, "LASTING", (tmp_path,))
+        clock = SimpleNamespace(time=self.tick)
+        monkeypatch.setattr("nefia.services.guarded.unit_writes.time", clock)
+        self.own = tmp_path / "mosquitto"
+        self.own.mkdir()
+        self.config = SystemdConfig(name="mq", unit="mosquitto.service", shared_data=("/nas/mq",))
+        guard.open_files.return_value = ()
+        self.writes = UnitWrites(guard, lambda: self.config)
+
+    def tick(self):
+        self.now += 1
+        return self.now
+
+    def save(self, name="mosquitto.db", text="17"):
+        path = self.own / name
+        path.parent.mkdir(exist_ok=True)
+        path.write_text(text)
+        os.utime(path, (self.tick(), self.now))
+
+    async def found(self):
+        fault = await self.writes.look_now()
+        return [*fault.directories] if fault else []
+
+    async def test_what_it_saves_at_its_stop_counts_until_it_starts_with_other_files(self):
+        self.save()
+        self.writes.starts("first")
+        assert await self.found() == []
+        assert await self.writes.needs_a_stop()
+
+        self.save()
+        self.writes.has_ended(is_clean=True)
+        assert await self.found() == [str(self.own)]
+        self.writes.starts("first")
+        assert await self.found() == [str(self.own)]
+        assert not await self.writes.needs_a_stop()
+
+        self.save()
+        self.writes.has_ended(is_clean=True)
+        self.writes.starts("corrected")
+        assert await self.found() == []
+
+    async def test_a_crash_shows_nothing_and_a_change_between_two_runs_does_not_count(self):
+        self.writes.starts("first")
+        self.writes.has_ended(is_clean=False)
+        self.save()
+        self.writes.starts("first")
+        assert await self.found() == []
+        assert await self.writes.needs_a_stop()
+
+    @pytest.mark.parametrize(("name", "text"), [("lock", ""), ("__pycache__/a.pyc", "17")])
+    async def test_what_is_no_data_does_not_count(self, name, text):
+        self.writes.starts("first")
+        self.save(name, text)
+        assert await self.found() == []
+
+    @pytest.mark.parametrize("below", ["", "/inner"])
+    async def test_nor_does_what_any_service_declares(self, guard, below):
+        guard.configured = [evolve(INFLUX, accept_local_data=(f"{self.own}{below}",))]
+        self.writes.starts("first")
+        self.save("inner/rows")
+        assert await self.found() == []
+        assert await self.writes.needs_a_stop() == bool(below)
+
+    async def test_nor_the_former_home_of_a_database_that_is_at_work_on_its_share(self, guard):
+        on_share = OpenFile(b"/nas/mq/rows", b"/nas/mq")
+        guard.open_files.side_effect = lambda _, but: () if "/nas/mq" in but else (on_share,)
+        self.writes.starts("first")
+        self.save(".psql_history")
+        assert await self.found() == []
+        assert not await self.writes.needs_a_stop()
+
+    @pytest.mark.parametrize("sibling", ["active", "inactive"])
+    async def test_nor_a_directory_that_another_instance_uses_too(self, sibling):
+        self.config = evolve(self.config, unit="mosquitto@shop.service")
+        self.shown["ActiveState"] = sibling
+        self.writes.starts("first")
+        self.save()
+        assert bool(await self.found()) == (sibling == "inactive")
+
+    @pytest.mark.parametrize("key", ["StateDirectory", "ReadWritePaths"])
+    async def test_a_unit_may_name_its_directory(self, key):
+        self.config = evolve(self.config, unit="broker.service")
+        self.writes.starts("first")
+        self.save()
+        assert await self.found() == []
+        self.shown[key] = self.own.name if key == "StateDirectory" else f"-{self.own} /srv"
+        assert await self.found() == [str(self.own)]

@@ -151,8 +151,7 @@ class ClusterActions:
     async def remove_peer(self, request: api.RemovePeer) -> PeerRemoved:
         log_request(request)
         if self._node.leads and request.id == self._node.node_id and not request.force:
-            await self._node.placement_requests.require_declared_data()
-            await self._node.placement_requests.require_same_code()
+            await self._node.placement_requests.require_free_to_leave()
         self._node.replica.require_leader()
         holders = await self._find_key_holders() if self._find_key_holders else KeyHolders()
         losses: list[Loss] = []

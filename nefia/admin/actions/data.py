@@ -39,5 +39,6 @@ class DataActions:
             request.local,
             accepts_loss=request.accept_loss,
             holder=request.holder,
+            volumes={each.path for each in request.directories if each.may_be_volume},
         )
         return api.Accepted(left)

@@ -7,6 +7,10 @@ AFTER_RECOVERY = (
     "A service with data or shared_data waits until you run this on the server that has its newest "
     "data: nefia data accept --accept-loss"
 )
+UNDER_THE_MOUNT = (
+    "If a local directory was accepted in its place, the data and the token are there, perhaps "
+    "under the mount point: copy them to the share with cp -a (docs/guides/data.md)"
+)
 
 
 class DataFault(Fault):
@@ -61,8 +65,8 @@ class DataMissing(DataFault, tag="data_missing"):
 
     headline = "service {service} does not find its data on {node}"
     step = (
-        "mount its disk or share. Only if the data is lost for good, restore your backup of it, go "
-        "to {node} and run `nefia data accept --accept-loss {path:sh}`"
+        f"mount its disk or share. {UNDER_THE_MOUNT}. Only if the data is lost for good, restore "
+        "your backup of it, go to {node} and run `nefia data accept --accept-loss {path:sh}`"
     )
     node: Public[str]
     path: str
@@ -108,7 +112,7 @@ class DataLeft(DataFault, tag="data_left"):
 
 
 class DataUndeclared(Fault, tag="data_undeclared"):
-    """A unit holds a file open for writing, outside the directories that its service declares.
+    """A unit writes or has saved a file outside the directories that its service declares.
 
     The unit goes on, but a push that changes it fails, and a switchover is refused.
     """

@@ -613,8 +613,9 @@ def _require_reloadable(setup: Setup, config: Config) -> None:
 def _require_equal_files(checked: PushChecked) -> None:
     if paths := checked.unequal_files:
         cure = (
-            "name it in the service's files:, or make it equal yourself. If it is meant to "
-            "differ, name its directory in accept_local_data"
+            "on the server with the right version, name it or its directory in the service's "
+            "files:, and push there. If the program writes it, name its directory in data or "
+            "shared_data instead, and if it is meant to differ, in accept_local_data"
         )
         if images := [each for each in paths if each.startswith(IMAGE)]:
             paths = images

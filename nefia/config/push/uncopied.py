@@ -6,19 +6,21 @@ the old code. The servers therefore compare such files during the check of a pus
 if they differ.
 
 **A file counts if two servers have it, and their copies differ.** `config.compared` has the places
-that are left out, among them all that a service may write.
+that are left out, among them all that a service may write. `config.edits` has the rule for a unit's
+configuration.
 """
 
 import os
 import re
 from collections import deque
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from hashlib import blake2b
-from itertools import islice
+from itertools import combinations, islice
 from pathlib import Path
 
 from nefia.base.text import is_printable
+from nefia.config import edits
 from nefia.config.compared import ELF, is_compared
 from nefia.config.environment import search_path
 from nefia.config.files.data import SQLITE_HEADER
@@ -48,7 +50,7 @@ OPTION = re.compile(r"^-[^=]*=")
 
 def digests(
     plan: PushPlan,
-    services: Iterable[ServiceConfig],
+    services: Sequence[ServiceConfig],
     data: Collection[str],
     salt: bytes,
 ) -> dict[str, str]:
@@ -61,7 +63,7 @@ def digests(
         *plan.files,
         *(Path(it) for each in plan.file_sets for it in each.paths),
     ]
-    left_out = {*map(os.path.realpath, tops), *data}
+    left_out = frozenset({*map(os.path.realpath, tops), *data})
     named: list[str] = []
     directories: list[str] = []
     found: dict[str, str] = {}
@@ -79,10 +81,13 @@ def digests(
     for directory in _normal(directories):
         for path in islice(_files_below(directory, left_out), MAX_FILES):
             found.setdefault(path, _digest(path, salt, MAX_FOUND_BYTES))
+    for unit in (each for service in services for each in service.units):
+        for key, digest in edits.digests(unit, left_out).items():
+            found[key] = _salted(salt, digest.encode())
     return dict(_listable(found))
 
 
-def differing(servers: Iterable[Mapping[str, str]]) -> list[str]:
+def differing(servers: Sequence[Mapping[str, str]]) -> list[str]:
     """Return the files that differ by the servers' `digests`.
 
     A file counts only where it is, since it may be on a volume that only the leader has mounted.
@@ -91,7 +96,10 @@ def differing(servers: Iterable[Mapping[str, str]]) -> list[str]:
     for server in servers:
         for path, digest in server.items():
             copies.setdefault(path, set()).add(digest)
-    return sorted(path for path, each in copies.items() if len(each) > 1)
+    unequal = {
+        path for path, each in copies.items() if len(each) > 1 and not edits.is_of_edit(path)
+    }
+    return sorted(unequal.union(*(edits.differing(*pair) for pair in combinations(servers, 2))))
 
 
 def _scripts(service: ServiceConfig) -> Iterator[str]:

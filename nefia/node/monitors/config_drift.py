@@ -27,6 +27,7 @@ import secrets
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from hashlib import blake2b
+from itertools import filterfalse
 
 import structlog
 import trio
@@ -39,6 +40,7 @@ from nefia.base.clock import NodeClock, next_tick, sleep
 from nefia.base.errors import NefiaError
 from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.base.text import listed, printable
+from nefia.config import edits
 from nefia.config.diff import differing
 from nefia.net.call import Call
 from nefia.net.calls import Calls
@@ -302,10 +304,20 @@ class DriftMonitor:
         own = self._own
         for peer in found.keys() & self._known.keys():
             _, theirs = self._known[peer]
-            for key in self._scripts:
+            for key in filterfalse(edits.is_of_edit, self._scripts):
                 if theirs.digests.get(key) not in (None, own.digests[key], own.applied.get(key)):
                     found[peer].append(key)
+            found[peer] += edits.differing(own.digests, theirs.digests)
         return found
+
+    async def other_files_on(self, peer: str) -> list[str]:
+        """Like `other_scripts_on`, for one member, and with the `files:` of its version too."""
+        found = await self.other_scripts_on([peer])
+        _, theirs = self._known.get(peer, ("", Manifest({})))
+        for key in _files_in(self._raw):
+            if theirs.version.get(key) not in (None, self._own.digests[key]):
+                found[peer].append(key.removesuffix("/"))
+        return [*dict.fromkeys(found[peer])]
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
@@ -412,9 +424,10 @@ class DriftMonitor:
         keys = [
             key.removesuffix("/")  # As in `files.reading.digests`.
             for key in differing(own, leaders)
-            if key.startswith(prefix) and key != PIN
+            if key.startswith(prefix) and key != PIN and not edits.is_of_edit(key)
             if not _is_file(key) or (key in own and key in leaders)
         ]
+        keys += edits.differing(own, of_leader.digests)
         return _with_whole_services([*dict.fromkeys(keys)], own, leaders)
 
     def _leaders_edits(self) -> list[str]:
@@ -453,8 +466,13 @@ class DriftMonitor:
         keys = filter(self._is_pushed, self.keys_unlike_leader())
         return [key for key in keys if not isinstance(self._raw.get(key), PathDigest)]
 
+    def _digest_behind(self, key: str) -> str | None:
+        """Return this node's digest for one of `_keys_of`. An edit has that of its place."""
+        names = (key, f"{key}/", *edits.examined_for(key))
+        return next((self._raw[name] for name in names if name in self._raw), None)
+
     def _is_pushed(self, key: str) -> bool:
-        digest = self._raw.get(key)
+        digest = self._digest_behind(key)
         if isinstance(digest, FileDigest):
             return digest.is_pushed
         return not key.startswith(("cluster.", IMAGE))
@@ -471,13 +489,13 @@ class DriftMonitor:
             judged = [node_id] if self._met(leader_id) else []
         found = {each: self.drift_of(each) for each in judged if self._keys_of(each)}
         keys = dict.fromkeys(key for each in found for key in self._keys_of(each) or ())
-        if edits := self._leaders_edits():
+        if edited := self._leaders_edits():
             found[node_id] = self.leaders_drift
-            keys |= dict.fromkeys(edits)
+            keys |= dict.fromkeys(edited)
         if not found:
             return None
-        digests = {key: it for key in keys if isinstance(it := self._raw.get(key), FileDigest)}
-        unpushed = tuple(path for path, digest in digests.items() if not digest.is_pushed)
+        files = [key for key in keys if isinstance(self._digest_behind(key), FileDigest)]
+        unpushed = tuple(path for path in files if not self._is_pushed(path))
         push_helps = any(map(self._is_pushed, keys))
         needs_restart = any(key.startswith("cluster.") for key in keys)
         has_images = any(key.startswith(IMAGE) for key in keys)
@@ -507,7 +525,8 @@ def _is_file(key: str) -> bool:
 
 
 def _files_in(digests: Mapping[str, str]) -> dict[str, str]:
-    return {key: digest for key, digest in digests.items() if _is_file(key)}
+    """A unit's `edits` are a part of no version, and are compared from disk to disk."""
+    return {key: it for key, it in digests.items() if _is_file(key) and not edits.is_of_edit(key)}
 
 
 def _with_whole_services(

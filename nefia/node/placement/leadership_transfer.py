@@ -12,6 +12,7 @@ from attrs import frozen
 from nefia.api.history import Switchover
 from nefia.api.members import Transferred
 from nefia.api.remarks import Cause, causes
+from nefia.api.remarks.data import DataUndeclared
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import (
     CannotServe,
@@ -21,6 +22,7 @@ from nefia.base.errors import (
     OutcomeUnknown,
     PeerUnreachable,
 )
+from nefia.base.text import listed
 from nefia.node.cluster import followers
 from nefia.node.history import EventRecorder
 from nefia.node.job_wait import State, timeout_of
@@ -41,6 +43,7 @@ LEAVING_SECONDS = 2.0
 POLL_SECONDS = 0.01
 MOUNT_SECONDS = 3.0
 """A share that an operator has just mounted on the target shows in its report within this long."""
+LOOK_AT_DATA_SECONDS = 5.0
 
 
 def allowance(sync_seconds: float) -> float:
@@ -70,6 +73,7 @@ class LeadershipTransfer:
         *,
         is_detour: bool = False,
         force: bool = False,
+        stays_with_data: bool = False,
         patience: float = 0.0,
         on_chosen: Callable[[str], Awaitable[None]] | None = None,
     ) -> Transferred:
@@ -80,7 +84,8 @@ class LeadershipTransfer:
 
         With `is_detour` (`detours`), an ineligible successor is accepted too. A slow successor gets
         `patience` more seconds to catch up, before any service is stopped. With `force`, it may
-        have configuration drift.
+        have configuration drift. With `stays_with_data`, this node leads again if a service has
+        saved undeclared data at its stop, and CannotServe is raised.
 
         Raises OutcomeUnknown, and like `SwitchoverLock`, `require_successor` and
         `services_stopped`.
@@ -89,7 +94,9 @@ class LeadershipTransfer:
             check = partial(
                 self.require_successor, to, able=not is_detour, force=force, patience=patience
             )
-            return await self._switch_over(to, cause, check, on_chosen=on_chosen)
+            return await self._switch_over(
+                to, cause, check, stays_with_data=stays_with_data, on_chosen=on_chosen
+            )
 
     async def leave(self) -> Transferred:
         """Like `transfer`, for a daemon that is exiting. Any voter may succeed it.
@@ -122,6 +129,7 @@ class LeadershipTransfer:
         check: Callable[[], Awaitable[tuple[str, int]]],
         *,
         leaves: bool = False,
+        stays_with_data: bool = False,
         on_chosen: Callable[[str], Awaitable[None]] | None = None,
     ) -> Transferred:
         """The caller holds the lock. `check` is `require_successor`.
@@ -164,16 +172,38 @@ class LeadershipTransfer:
             recorded = self.clock.now()
             phases["record_ms"] = _milliseconds(recorded - asked)
             self.note_reason(cause)
+            # The time for the last check stands for the target's sync, which is not known here.
+            extra_seconds = allowance(recorded - check_began)
             async with services_stopped(self.replica, self.services(), str(cause), to):
                 phases["stop_ms"] = _milliseconds(self.clock.now() - recorded)
-                to = to or self._successor(enough) or target
-                # The time for the last check stands for the target's sync, which is not known here.
-                extra_seconds = allowance(recorded - check_began)
-                phases |= await self._run_transfer(to, extra_seconds, leaves=leaves)
+                if saved := await self.undeclared_data() if stays_with_data else None:
+                    await self._lead_again()
+                else:
+                    to = to or self._successor(enough) or target
+                    phases |= await self._run_transfer(to, extra_seconds, leaves=leaves)
+        if saved:
+            raise CannotServe(
+                f"the switchover is called off, and the services start here again: {saved}",
+                hint="do that first. To move without those files, add --force",
+                reason="pinned_data",
+            )
         cut_short_by = str(failure or "")
         if job_wait.timed_out and not failure:
             cut_short_by = timeout_of(job_wait.timed_out)
         return Transferred(raft.leader_id, raft.term, phases, cut_short_by)
+
+    async def undeclared_data(self) -> DataUndeclared | None:
+        """A look can hang on a stalled disk, and that must not keep the services here."""
+        with self.clock.deadline_scope(self.clock.now() + LOOK_AT_DATA_SECONDS):
+            return await self.services().undeclared_data()
+        return None
+
+    async def _lead_again(self) -> None:
+        """After a planned stop, the services start only in another term."""
+        raft = self.replica.raft
+        is_elected = partial(self._is_elected_after, raft.term)
+        self.replica.post(lambda now: raft.lead_again(now, causes.TransferFailed()))
+        await self.replica.until(is_elected, TRANSFER_SECONDS)
 
     async def require_successor(
         self, to: str | None, *, able: bool, force: bool = False, patience: float = 0.0
@@ -213,6 +243,8 @@ class LeadershipTransfer:
             )
         if raft.commit_index < enough:
             raise _no_quorum(self.findings.why_stuck() or "no majority stores new entries")
+        if able and self._misses_data(target):
+            await self._require_real_shares()
         if able:
             self._require_able(target, enough)
         if able and not force:
@@ -225,6 +257,18 @@ class LeadershipTransfer:
             raise PeerUnreachable(
                 f"{to} no longer answers, so the switchover to it is called off",
                 hint="see nefia cluster members -o wide",
+            )
+
+    async def _require_real_shares(self) -> None:
+        """A single server or an earlier release may have accepted a local directory as one."""
+        if paths := await self.services().shares_on_own_disk():
+            node_id = self.replica.raft.node_id
+            raise CannotServe(
+                f"{listed(paths)} is in shared_data, but on the own disk of {node_id}",
+                hint=f"stop its services, and move it aside on {node_id}. Mount the share on every "
+                "server, copy the directory back with cp -a, and start the services "
+                "(docs/guides/data.md)",
+                reason="pinned_data",
             )
 
     def _require_able(self, target: str, enough: int) -> None:

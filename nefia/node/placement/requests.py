@@ -31,8 +31,6 @@ OtherScripts: TypeAlias = Callable[[Iterable[str]], Awaitable[dict[str, list[str
 
 _log = structlog.get_logger("nefia.node")
 
-LOOK_AT_DATA_SECONDS = 5.0
-
 
 class PlacementRequests:
     """Its methods raise NotLeader or NoLeader unless this node leads."""
@@ -60,7 +58,7 @@ class PlacementRequests:
             return Transferred(to, self._replica.raft.term)
         self._require_no_data()
         if not force:
-            await self.require_declared_data()
+            await self._require_declared_data()
             to = await self.require_same_code(to)
         has_chosen = False
 
@@ -73,7 +71,9 @@ class PlacementRequests:
 
         try:
             cause = causes.Requested(reason)
-            return await self._transfers.transfer(to, cause, on_chosen=on_chosen, force=force)
+            return await self._transfers.transfer(
+                to, cause, on_chosen=on_chosen, force=force, stays_with_data=not force
+            )
         except NefiaError:
             if has_chosen:
                 await self._records.write(Remember(PASSED_OVER, node_id, ""))
@@ -117,25 +117,29 @@ class PlacementRequests:
                 reason="pinned_data",
             )
 
-    async def require_declared_data(self) -> None:
-        """Raise CannotServe if a service has data here of which the cluster knows nothing.
+    async def _require_declared_data(self) -> None:
+        """Raise CannotServe if a service has data here of which the cluster knows nothing."""
+        if fault := await self._transfers.undeclared_data():
+            raise CannotServe(
+                str(fault),
+                hint="do that first. To move without those files, add --force",
+                reason="pinned_data",
+            )
 
-        A look can hang on a stalled disk, and that must not keep the services here.
+    async def require_free_to_leave(self) -> None:
+        """Raise CannotServe if a drain or a removal of this node would leave data or code behind.
+
+        Unlike a switchover, neither can be called off once the services have stopped and saved.
         """
-        clock = self._transfers.clock
-        with clock.deadline_scope(clock.now() + LOOK_AT_DATA_SECONDS):
-            if fault := await self._transfers.services().undeclared_data():
-                raise CannotServe(
-                    str(fault),
-                    hint="do that first. To move without those files, add --force",
-                    reason="pinned_data",
-                )
+        await self._require_declared_data()
+        await self.require_same_code()
+        if await self._transfers.services().try_stops():
+            await self._require_declared_data()
 
     async def _require_drainable(self, node_id: str) -> None:
         if node_id == self._replica.raft.node_id and node_id not in self.drains():
             self._require_no_data()
-            await self.require_declared_data()
-            await self.require_same_code()
+            await self.require_free_to_leave()
 
     async def cancel_transfer(self, reason: str) -> Changed:
         """Call off the switchover of `transfer`, if there is one.

@@ -102,7 +102,10 @@ class TrialKeeper(VersionSource):
         """Return the verdict, or None if another version has come first."""
         verdict = await self._judge(trial)
         if verdict and not verdict.error and self._restart_unmigrated():
-            return await self._judge(trial)
+            verdict = await self._judge(trial)
+        is_good = verdict and not verdict.error and not trial.replaces
+        if is_good and await self._node.services.try_stops(trial.pending):
+            verdict = await self._judge(trial)
         return verdict
 
     async def _judge(self, trial: Trial) -> Verdict | None:

@@ -12,7 +12,7 @@ A service that is to use another directory than before needs such a copy too.
 """
 
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 
 from attrs import frozen
 
@@ -111,10 +111,12 @@ class Acceptance:
         *,
         accepts_loss: bool,
         holder: str = "",
+        volumes: Container[str] = (),
     ) -> list[str]:
         """Return the directories that the services leave by `layout`, which may be empty.
 
-        `holder` is the node whose copy the operator has chosen for a first accept.
+        `holder` is the node whose copy the operator has chosen for a first accept. `volumes` are
+        the shares that a service may mount on the leader alone.
         """
         node = self._node
         self._require_right_node(holder)
@@ -142,6 +144,9 @@ class Acceptance:
                     hint="it has a /tmp and a /var/tmp of its own; keep the data elsewhere",
                 )
             known = self._keeper.record_of(place.path)
+            if place.is_shared:
+                may_be_alone = accepts_loss or place.path in volumes
+                await self._other_copies.require_share(place, token, may_be_alone=may_be_alone)
             is_new_copy = place.path in copies and (known is None or known.is_void)
             if accepts_loss or is_new_copy:
                 continue
@@ -284,10 +289,22 @@ class Acceptance:
 
     async def _require_copy(self, path: str, holder: str, basis: Basis) -> None:
         original = await self._original(path, basis)
+        await self._require_same_code(holder)
         if await self._disk.digest(path) != original:
             raise _loss(
                 f"{path} differs from the directory on {holder}, in contents, modes or owners",
                 "copy it with rsync -ac --delete",
+            )
+
+    async def _require_same_code(self, holder: str) -> None:
+        """The services follow their data without a switchover, which would compare this."""
+        if paths := await self._node.drift_monitor.other_files_on(holder):
+            raise Conflict(
+                f"this node would run the services with another version of {listed(paths)} than "
+                f"{holder}, which has had their data",
+                hint=f"on {holder}, name it or its directory in the service's files:, and run "
+                "nefia config push. Then run this again. If it is meant to differ, name it in "
+                "accept_local_data instead",
             )
 
     def _require_stopped(self, services: Sequence[str]) -> None:

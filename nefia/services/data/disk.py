@@ -41,6 +41,9 @@ class Disk:
     async def is_absent(self, path: str) -> bool:
         return not await self._look(path, partial(os.path.isdir, path))
 
+    async def is_on_own_disk(self, path: str) -> bool:
+        return await self._look(path, partial(directories.is_on_own_disk, path))
+
     async def identity_of(self, place: Place) -> int | None:
         return await self._look(place.path, partial(directories.identity_of, place))
 

@@ -217,6 +217,16 @@ class DataKeeper(DataSource):
     def pinned_here(self) -> list[str]:
         return [name for name in self._services if self._node.node_id in self._holders(name)]
 
+    async def shares_on_own_disk(self) -> list[str]:
+        found = []
+        for place in {each for its in self._places.values() for each in its if each.is_shared}:
+            record = self.record_of(place.path)
+            with suppress(NefiaError):
+                is_accepted = record and await self.disk.has_mark(place, record.token)
+                if is_accepted and await self.disk.is_on_own_disk(place.path):
+                    found.append(place.path)
+        return sorted(found)
+
     async def run(self) -> None:
         """Tell the placement which member holds the data, until cancelled."""
         health = self._node.member_health

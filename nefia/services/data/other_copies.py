@@ -4,6 +4,8 @@ Suppose that Debian has started an empty PostgreSQL on each machine, and that no
 orders. A first `nefia data accept` on node-2 would pin an empty database. nefia cannot tell which
 copy is the right one, so it shows them all, and the operator names the holder. That gives no data
 up, and so does not take `--accept-loss`, which must not become a habit.
+
+Nor does `shared_data` make a directory a share. It is one if another server sees its token.
 """
 
 from collections.abc import Sequence
@@ -11,9 +13,9 @@ from collections.abc import Sequence
 from attrs import frozen
 
 from nefia.base.clock import NodeClock, sleep
-from nefia.base.errors import NefiaError, NotMember, PeerUnreachable
+from nefia.base.errors import Conflict, NefiaError, NotMember, PeerUnreachable
 from nefia.base.feature_levels import TRIALS_LEVEL
-from nefia.base.text import format_second, format_size
+from nefia.base.text import format_second, format_size, listed
 from nefia.config.data_places import Place
 from nefia.net.call import Call
 from nefia.node.node import Node
@@ -38,6 +40,11 @@ class Seen:
 
 
 @frozen
+class Found:
+    has_token: bool
+
+
+@frozen
 class Inspect:
     path: str
     services: tuple[str, ...]
@@ -57,6 +64,7 @@ LOOK = Call(110, Look, Seen, witness_may_ask=False)
 INSPECT = Call(
     113, Inspect, Copy, level=TRIALS_LEVEL, max_bytes=16 * 1024, witness_may_ask=False, waits=True
 )
+FIND = Call(114, Look, Found, level=TRIALS_LEVEL, witness_may_ask=False)
 
 
 class OtherCopies:
@@ -66,6 +74,44 @@ class OtherCopies:
         self._disk = disk
         node.calls.serve(LOOK, self._look)
         node.calls.serve(INSPECT, self._inspect)
+        node.calls.serve(FIND, self._find)
+
+    async def require_share(self, place: Place, token: str, *, may_be_alone: bool) -> None:
+        """Raise Conflict if the directory that has just got the token is not shown to be a share.
+
+        No other server can confirm a volume that `may_be_alone`, which is mounted on one server at
+        a time. Nor can one that is down. Then it is enough that the directory is not on the
+        machine's own disk. A single server has nowhere to lose it to.
+        """
+        silent = []
+        without_token = []
+        for peer in await self._other_servers():
+            try:
+                if (await self._ask(peer, FIND, Look(place, token))).has_token:
+                    return
+                without_token.append(peer)
+            except NefiaError:
+                silent.append(peer)
+        if not (silent or without_token):
+            return
+        is_own = await self._disk.is_on_own_disk(place.path)
+        if not is_own and (may_be_alone or not without_token):
+            return
+        found = [f"it is on the own disk of {self._node.node_id}"] if is_own else []
+        if without_token:
+            found.append(f"a file that was put there did not show on {listed(without_token)}")
+        if silent:
+            found.append(f"{listed(silent)} could not be asked")
+        cure = "mount the share on every server, and run this again"
+        if is_own:
+            cure = (
+                "a mount would hide its files, so first move them aside. Then mount the share on "
+                "every server, copy them there with cp -a, and run this again"
+            )
+        raise Conflict(
+            f"{place.path} is no share: {'; '.join(found)}",
+            hint=f"{cure}. To keep it on this machine, name it in data instead of shared_data",
+        )
 
     async def doubts(self, place: Place, token: str, services: Sequence[str]) -> list[str]:
         """Return a line on each server that may have other data, after one on this node's copy.
@@ -77,7 +123,7 @@ class OtherCopies:
         with_files = []
         for peer in await self._other_servers():
             try:
-                seen = await self._seen_by(peer, Look(place, token))
+                seen = await self._ask(peer, LOOK, Look(place, token))
             except NefiaError as error:
                 lines.append(f"{peer} may have data in {place.path}: {error.message}")
             else:
@@ -111,12 +157,12 @@ class OtherCopies:
         reports = {each: node.member_health.report_of(each) for each in others}
         return [each for each, report in reports.items() if not report or report.may_lead]
 
-    async def _seen_by(self, peer: str, look: Look) -> Seen:
+    async def _ask[T](self, peer: str, call: Call[Look, T], look: Look) -> T:
         """A peer that has only just joined takes this node for a stranger until it has the log."""
         deadline = self._clock.now() + ASK_SECONDS
         while self._clock.now() < deadline:
             try:
-                return await self._node.calls.ask(peer, LOOK, look, ASK_SECONDS)
+                return await self._node.calls.ask(peer, call, look, ASK_SECONDS)
             except NotMember:
                 await sleep(self._clock, ASK_AGAIN_SECONDS)
         raise PeerUnreachable("it has yet to catch up with the cluster")
@@ -142,6 +188,9 @@ class OtherCopies:
         if look.place.is_shared and await self._disk.has_mark(look.place, look.token):
             return Seen(has_other_files=False)
         return Seen(await self._disk.has_files(look.place.path))
+
+    async def _find(self, _peer: str, look: Look) -> Found:
+        return Found(await self._disk.has_mark(look.place, look.token))
 
     async def _inspect(self, _peer: str, asked: Inspect) -> Copy:
         extent = await self._disk.extent(asked.path)

@@ -40,7 +40,7 @@ from nefia.guard.ipc import (
 from nefia.guard.kinds import link_owner
 from nefia.guard.kinds.factory import to_section
 from nefia.linux.netlink import NETLINK_ROUTE, Netlink
-from nefia.node.settings import script_digests
+from nefia.node.settings import script_digests, unit_digests
 from nefia.services import systemd_units
 from nefia.services.former_variables import mask_of
 from nefia.services.guarded.failed_stops import FailedStops
@@ -71,8 +71,6 @@ class GuardLink(Looker, Protocol):
     failed_stops: FailedStops
     applied_files: Callable[[], Mapping[str, str]]
 
-    @property
-    def configured(self) -> Sequence[ServiceConfig]: ...
     def projects(self) -> ProjectKeeper: ...
     async def ask(self, make: Callable[[int], ToGuard]) -> str: ...
     def send(self, message: ToGuard) -> None: ...
@@ -448,6 +446,8 @@ class UnitService(ExternalService[SystemdConfig]):
         self._is_outdated = False
         began = self._guard.now()
         triggers, is_oneshot = await self._guard.units.prepare(self.config.unit)
+        code = await self._read(unit_digests, self.config, self._guard.configured)
+        self._writes.starts((self._files, code))
         error = await super()._start(replace(start, triggers=triggers, is_oneshot=is_oneshot))
         # systemctl reports success for a start that a condition has skipped.
         error = error or (await systemd_units.why_ended(self.config.unit))[0]
@@ -466,8 +466,19 @@ class UnitService(ExternalService[SystemdConfig]):
             self.has_failed(await self._guard.units.end_of(self.config.unit))
             nursery.cancel_scope.cancel()
 
+    async def stop(self, reason: str) -> None:
+        is_clean = self._must_stop_cleanly
+        await super().stop(reason)
+        self._writes.has_ended(is_clean=is_clean)
+
     async def undeclared_data(self) -> DataUndeclared | None:
         return await self._writes.look_now()
+
+    async def needs_a_stop(self) -> bool:
+        """No connection or job is cut for it, and no oneshot unit does its work twice."""
+        if self.config.reload or self.config.is_worker or self.runs_once():
+            return False
+        return await self._writes.needs_a_stop()
 
     def runs_once(self) -> bool:
         return self._guard.units.may_be_oneshot(self.config.unit)

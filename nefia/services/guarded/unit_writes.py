@@ -4,21 +4,35 @@ Suppose that a unit has `shared_data: [/var/nas/influxdb]`, while its own config
 /var/lib/influxdb. The share has its token and the health check passes, but the next node starts an
 empty database. So the daemon asks which files the unit really holds open for writing.
 
+A program such as mosquitto holds none, and saves at its stop. So unless a unit holds a file open in
+its declared directories, the files that have changed in its package's directories count too
+(`saved_files`). Such a unit shows where its data is only once it has been stopped.
+
 That is a fault, and stops nothing. To refuse the writes instead, as Landlock does for a command,
 would lose the very data of a program that saves only at its stop.
 """
 
-from collections.abc import Callable
+import math
+import time
+from collections import deque
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Protocol
+
+import trio
+from attrs import evolve
 
 from nefia.api.remarks.data import DataUndeclared
 from nefia.base.errors import GuardLost
 from nefia.base.text import printable
+from nefia.base.threads import in_thread
+from nefia.config import ServiceConfig
 from nefia.config.schema.service_base import SCRATCH
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.guard.ipc import GuardMessageMalformed, OpenFile
 from nefia.guard.sandbox import MAIL_SPOOLS
+from nefia.services.guarded import saved_files
+from nefia.services.guarded.saved_files import Run
 
 LOOK_SECONDS = 2.0
 """The pause between two looks. The trial of a push has time for several."""
@@ -28,9 +42,13 @@ REST_FACTOR = 50
 LONGEST_REST_SECONDS = 60.0
 """A look at a unit with many descriptors is followed by a pause that many times as long."""
 MAX_PATH_CHARACTERS = 200
+MAX_RUNS = 16
+NO_DATA = (*SCRATCH, *MAIL_SPOOLS)
 
 
 class Looker(Protocol):
+    @property
+    def configured(self) -> Sequence[ServiceConfig]: ...
     async def open_files(self, unit: str, allowed: tuple[str, ...]) -> tuple[OpenFile, ...]: ...
     def now(self) -> float: ...
     async def sleep(self, seconds: float) -> None: ...
@@ -43,6 +61,34 @@ class UnitWrites:
         self.fault: DataUndeclared | None = None
         self._guard = guard
         self._config = config
+        self._code: object = None
+        """The digests of the unit's files at its last start."""
+        self._runs: deque[Run] = deque(maxlen=MAX_RUNS)
+        """Its last runs with those files. What it has saved with other files proves nothing."""
+        self._holds_its_data = False
+        """In one of these runs, it has held a file open for writing in a declared directory."""
+        self._has_stopped = False
+        """It has had a planned stop under its present keys, at which it would have saved."""
+        self._threads = trio.CapacityLimiter(1)
+
+    def starts(self, code: object) -> None:
+        self.has_ended(is_clean=False)
+        if code != self._code:
+            self._code = code
+            self._runs.clear()
+            self._holds_its_data = False
+        self._runs.append(Run(time.time(), math.inf))
+
+    def has_ended(self, *, is_clean: bool) -> None:
+        if self._runs and self._runs[-1].ended == math.inf:
+            self._runs[-1] = evolve(self._runs[-1], ended=time.time())
+            self._has_stopped |= is_clean
+
+    async def needs_a_stop(self) -> bool:
+        """Return whether only a stop would show that it saves in an undeclared directory."""
+        with suppress(GuardLost, GuardMessageMalformed):
+            return not self._has_stopped and bool(await self._doubtful_directories())
+        return False
 
     async def watch(self) -> None:
         """Keep `fault` up to date until cancelled."""
@@ -75,10 +121,38 @@ class UnitWrites:
 
     async def _look(self) -> dict[bytes, bytes]:
         """Return a file for each undeclared directory. A change of `files` shows as drift."""
+        if found := await self._open_files(self._config().declared.places):
+            return found
+        if not (directories := await self._doubtful_directories()):
+            return {}
+        arguments = directories, self._of_any_service(), [*self._runs]
+        return await in_thread(saved_files.saved_in, *arguments, limiter=self._threads)
+
+    async def _open_files(self, but: Sequence[str]) -> dict[bytes, bytes]:
         config = self._config()
-        allowed = (*SCRATCH, *MAIL_SPOOLS, *config.declared.places, *config.all_files)
-        files = await self._guard.open_files(config.unit, allowed)
+        files = await self._guard.open_files(config.unit, (*NO_DATA, *but, *config.all_files))
         return {each.directory: each.path for each in files}
+
+    async def _doubtful_directories(self) -> list[str]:
+        """Return the undeclared directories in which the unit may save.
+
+        There are none for a database that is seen at work elsewhere. Its former directory is often
+        its user's home, where psql keeps its history.
+        """
+        if self._holds_its_data or not self._runs:
+            return []
+        arguments = self._config().unit, self._of_any_service()
+        found = await in_thread(saved_files.state_directories, *arguments, limiter=self._threads)
+        declared = self._config().declared
+        if found and (declared.data or declared.shared_data):
+            held = await self._open_files(declared.accept_local_data)
+            self._holds_its_data = bool(held) and not await self._open_files(declared.places)
+        return [] if self._holds_its_data else found
+
+    def _of_any_service(self) -> list[str]:
+        """Nothing tells who has written a file, so another service's places do not count."""
+        services = (self._config(), *self._guard.configured)
+        return [path for each in services for path in (*each.declared.places, *each.all_files)]
 
     def _fault_for(
         self, before: dict[bytes, bytes], found: dict[bytes, bytes]

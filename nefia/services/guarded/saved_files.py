@@ -1,0 +1,104 @@
+"""Finds the files that a unit has saved in its state directories. Every function blocks.
+
+mosquitto opens its database only to save it, so no look at its open files would find that.
+"""
+
+import os
+from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from itertools import islice
+from pathlib import Path
+
+from attrs import frozen
+
+from nefia.config import units
+from nefia.config.compared import OF_INSTALLER, real_paths
+from nefia.config.packages import package_of
+from nefia.config.validation.unit_data import STATE
+
+LASTING = (STATE, Path("/var/spool"))
+"""Elsewhere, as in /srv and /opt, a changed file may just as well be somebody's deployment."""
+MAX_ENTRIES = 5000
+"""The most that are looked at below one directory, from the top down."""
+
+
+@frozen
+class Run:
+    """The time from a unit's start to its stop, by the wall clock."""
+
+    began: float
+    ended: float
+
+
+def state_directories(unit: str, allowed: Sequence[str]) -> list[str]:
+    """Return the directories that are the unit's own, and not in `allowed`.
+
+    Its user's home is none of them: pgbouncer runs as postgres, beside a database on every node.
+    """
+    name, is_instance, _ = unit.removesuffix(".service").partition("@")
+    if is_instance and _has_siblings(unit, name):
+        return []
+    named = {STATE / each for each in (name, *package_of(unit).names)}
+    for shown in units.show_recent(unit, "StateDirectory", "ReadWritePaths", "WorkingDirectory"):
+        named |= {STATE / each for each in units.words(shown["StateDirectory"])}
+        paths = units.words(f"{shown['ReadWritePaths']} {shown['WorkingDirectory']}")
+        named |= {Path(each.lstrip("!+-")) for each in paths}
+    lasting = {each for each in named if any(top in each.parents for top in LASTING)}
+    outermost = sorted(str(each) for each in lasting if lasting.isdisjoint(each.parents))
+    tops = real_paths(allowed)
+    return [each for each in outermost if os.path.isdir(each) and not _is_among(each, tops)]
+
+
+def _has_siblings(unit: str, name: str) -> bool:
+    """The instances of a template share its directories, so a file there may be another's."""
+    shown = units.show_recent(f"{name}@*.service", "Id", "ActiveState")
+    return any(each["Id"] != unit and each["ActiveState"] == "active" for each in shown)
+
+
+def saved_in(
+    directories: Iterable[str], allowed: Sequence[str], runs: Sequence[Run]
+) -> dict[bytes, bytes]:
+    """Return for each directory a file, if any, that was last written during one of the runs."""
+    tops = real_paths(allowed)
+    found = {}
+    for directory in directories:
+        for entry in islice(_entries(os.path.realpath(directory), tops), MAX_ENTRIES):
+            if _was_saved(entry, runs):
+                found[os.fsencode(directory)] = os.fsencode(entry.path)
+                break
+    return found
+
+
+def _was_saved(entry: os.DirEntry[str], runs: Sequence[Run]) -> bool:
+    with suppress(OSError):
+        file = entry.stat(follow_symlinks=False)
+        # A copy may bring any time of modification along, and `chown` sets only the other time.
+        written = min(file.st_mtime, file.st_ctime)
+        if entry.is_file(follow_symlinks=False) and file.st_size > 0:
+            return any(each.began <= written <= each.ended for each in runs)
+    return False
+
+
+def _entries(top: str, allowed: frozenset[str]) -> Iterator[os.DirEntry[str]]:
+    waiting = deque([top])
+    while waiting:
+        with suppress(OSError), os.scandir(waiting.popleft()) as entries:
+            for entry in entries:
+                if entry.path in allowed or entry.name in OF_INSTALLER:
+                    continue
+                if entry.is_dir(follow_symlinks=False):
+                    waiting.append(entry.path)
+                yield entry
+
+
+def _is_among(directory: str, allowed: frozenset[str]) -> bool:
+    """A bind mount gives an allowed directory another name."""
+    real = Path(os.path.realpath(directory))
+    if any(map(real.is_relative_to, allowed)):
+        return True
+    for each in allowed:
+        with suppress(OSError):
+            if os.path.samefile(real, each):
+                return True
+    return False
