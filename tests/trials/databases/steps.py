@@ -50,15 +50,15 @@ def share(machine):
 def share_what_is_pinned(holder):
     for server in SERVERS:
         holder.type(f"nefia service stop {server.name}")
-    _put_on_share(holder)
+    _put_on_share(holder, evolve(ACCEPT, text=f"{ACCEPT.text.rstrip()} || test $? = 7"))
     for server in SERVERS:
         holder.type(f"nefia service start {server.name}")
 
 
-def _put_on_share(machine):
+def _put_on_share(machine, accept=ACCEPT):
     follow(machine, COPY)
     set_services(machine, with_version(machine, SHARED.text))
-    follow(machine, ACCEPT)
+    follow(machine, accept)
 
 
 def move(source, target):
