@@ -162,6 +162,7 @@ SLOW_IMPORTS = frozenset(
         "mcp",
         "pydantic",
         "rich",
+        "dns",
     }
 )
 OPENSSL_PACKAGES = frozenset({"cryptography", "OpenSSL"})

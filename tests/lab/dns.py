@@ -151,7 +151,7 @@ def asking(host: Host, name: str, every: float = 0.01) -> Iterator[list[tuple[fl
     """Ask the hub at this pace. The list gets the Unix time and the code of each answer."""
     answers: list[tuple[float, int]] = []
     ended = threading.Event()
-    query = messages.query(name, messages.ADDRESS_TYPES[4])
+    query = messages.Question(name).query()
 
     def send() -> None:
         while not ended.wait(every):
@@ -160,7 +160,7 @@ def asking(host: Host, name: str, every: float = 0.01) -> Iterator[list[tuple[fl
     def receive() -> None:
         while not ended.is_set():
             with suppress(TimeoutError):
-                answer = messages.parse_answer(sock.recv(512), messages.id_of(query), 4)
+                answer = messages.parse_answer(sock.recv(512), query, 4)
                 answers.append((time.time(), answer.code))
 
     with host.call(socket.socket, socket.AF_INET, socket.SOCK_DGRAM) as sock:

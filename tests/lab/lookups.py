@@ -33,12 +33,12 @@ class Lookups:
         self.failing_since = failing
 
     def _resolves(self, server: str) -> bool:
-        query = messages.query(f"n{next(self._numbers)}.{ZONE}", messages.ADDRESS_TYPES[4])
+        query = messages.Question(f"n{next(self._numbers)}.{ZONE}").query()
         family = socket.AF_INET6 if ":" in server else socket.AF_INET
         with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as sock:
             sock.settimeout(ANSWER_SECONDS)
             sock.sendto(query, (server, messages.DNS_PORT))
-            answer = messages.parse_answer(sock.recv(512), messages.id_of(query), 4)
+            answer = messages.parse_answer(sock.recv(512), query, 4)
             return answer is not None and not answer.error
         return False
 

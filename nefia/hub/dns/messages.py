@@ -1,7 +1,15 @@
-"""Makes the queries with which nefia tests a name server, and reads their answers."""
+"""Makes the queries with which nefia tests a name server, and reads their answers.
 
-import os
-import struct
+dnspython takes 70 ms to import, and 4 MiB. So only the first query loads it, which the daemon
+therefore makes in a thread.
+
+Answers are read with dnspython's parser, but not by `dns.message.from_wire`. That tries to import a
+module for each unknown type of record, which would block the event loop. It also remembers each
+such type for good, so a hostile server could fill the daemon's memory.
+"""
+
+import errno
+from contextlib import suppress
 from ipaddress import ip_address
 from typing import NamedTuple
 
@@ -9,22 +17,31 @@ DNS_PORT = 53
 
 NO_ERROR = 0
 NO_SUCH_NAME = 3
-RESPONSE_CODES = {1: "FORMERR", 2: "SERVFAIL", NO_SUCH_NAME: "NXDOMAIN", 4: "NOTIMP", 5: "REFUSED"}
+ADDRESS_TYPES = {4: "A", 6: "AAAA"}
+MAX_RECORDS = 32
+"""No more fit into the 512 bytes that a query without EDNS allows."""
 
-ADDRESS_TYPES = {4: 1, 6: 28}
-NAME_SERVERS = 2
-"""The types of records that nefia asks for."""
 
-_DNS_HEADER = struct.Struct("!2sHHHHH")  # RFC 1035, 4.1.1
-_DNS_RECORD = struct.Struct("!HHIH")
-_RECURSION_DESIRED = 0x0100
-_RECURSION_AVAILABLE = 0x0080
-_IS_RESPONSE = 0x8000
-_ADDRESS_BYTES = {4: 4, 6: 16}
-_CLASS_INTERNET = 1
-_CLASS_CHAOS = 3
-_TEXT = 16
-_POINTER = 0xC0
+class Question(NamedTuple):
+    name: str
+    record_type: str = "A"
+    record_class: str = "IN"
+    wants_recursion: bool = True
+
+    def query(self) -> bytes:
+        """Return a packet with a new id. Raises OSError for a name that DNS cannot carry."""
+        import dns.exception
+        import dns.flags
+        import dns.message
+
+        flags = dns.flags.RD if self.wants_recursion else 0
+        try:
+            made = dns.message.make_query(
+                self.name, self.record_type, self.record_class, flags=flags
+            )
+        except dns.exception.DNSException as error:
+            raise OSError(errno.EINVAL, str(error)) from None
+        return made.to_wire()
 
 
 class Resolved(NamedTuple):
@@ -37,55 +54,39 @@ class Resolved(NamedTuple):
     @property
     def error(self) -> str:
         """The name of the response code, or "" if the server has said what it was asked."""
+        import dns.rcode
+
         if self.code in (NO_ERROR, NO_SUCH_NAME):
             return ""
-        return RESPONSE_CODES.get(self.code, str(self.code))
+        return dns.rcode.to_text(dns.rcode.Rcode.make(self.code))
 
 
-def query(name: str, record_type: int, *, recurse: bool = True) -> bytes:
-    labels = [label.encode() for label in name.split(".") if label]
-    question = b"".join(bytes([len(label)]) + label for label in labels) + b"\0"
-    question += struct.pack("!HH", record_type, _CLASS_INTERNET)
-    flags = _RECURSION_DESIRED if recurse else 0
-    return _DNS_HEADER.pack(os.urandom(2), flags, 1, 0, 0, 0) + question
-
-
-def version_query() -> bytes:
-    """Most servers answer this by themselves, even if they resolve nothing but their own zones."""
-    return query("version.bind", _TEXT, recurse=False)[:-2] + _CLASS_CHAOS.to_bytes(2)
-
-
-def id_of(message: bytes) -> bytes:
-    return message[:2]
-
-
-def parse_answer(packet: bytes, query_id: bytes, version: int) -> Resolved | None:
+def parse_answer(packet: bytes, query: bytes, version: int) -> Resolved | None:
     """Return None unless the packet answers the query. What follows a malformed part is ignored."""
-    if len(packet) < _DNS_HEADER.size:
+    import dns.exception
+    import dns.flags
+    import dns.rcode
+    import dns.rdatatype
+    import dns.wire
+
+    parser = dns.wire.Parser(packet)
+    try:
+        answer_id, flags, questions, answers, _, _ = parser.get_struct("!2sHHHHH")
+    except dns.exception.FormError:
         return None
-    answer_id, flags, questions, answers, _, _ = _DNS_HEADER.unpack_from(packet)
-    if answer_id != query_id or not flags & _IS_RESPONSE:
+    if not (query.startswith(answer_id) and flags & dns.flags.QR):
         return None
+    wanted_type = dns.rdatatype.from_text(ADDRESS_TYPES[version])
     addresses = []
-    at = _DNS_HEADER.size
-    for _ in range(questions):
-        at = _after_name(packet, at) + struct.calcsize("!HH")
-    for _ in range(answers):
-        at = _after_name(packet, at)
-        if at + _DNS_RECORD.size > len(packet):
-            break
-        kind, _, _, size = _DNS_RECORD.unpack_from(packet, at)
-        at += _DNS_RECORD.size
-        data = packet[at : at + size]
-        at += size
-        if kind == ADDRESS_TYPES[version] and len(data) == _ADDRESS_BYTES[version]:
-            addresses.append(str(ip_address(data)))
-    return Resolved(flags & 0xF, tuple(addresses), bool(flags & _RECURSION_AVAILABLE))
-
-
-def _after_name(packet: bytes, at: int) -> int:
-    while at < len(packet) and packet[at]:
-        if packet[at] >= _POINTER:
-            return at + 2
-        at += 1 + packet[at]
-    return at + 1
+    with suppress(dns.exception.DNSException, ValueError):
+        for _ in range(min(questions, MAX_RECORDS)):
+            parser.get_name(decompress=True)
+            parser.get_struct("!HH")  # the type and the class
+        for _ in range(min(answers, MAX_RECORDS)):
+            parser.get_name(decompress=True)
+            record_type, _class, _time_to_live = parser.get_struct("!HHI")
+            data = parser.get_counted_bytes(2)
+            if record_type == wanted_type and (address := ip_address(data)).version == version:
+                addresses.append(str(address))
+    code = int(dns.rcode.from_flags(flags, ednsflags=0))
+    return Resolved(code, tuple(addresses), bool(flags & dns.flags.RA))

@@ -20,7 +20,7 @@ from nefia.api.remarks import Remark
 from nefia.api.remarks.dns import UpstreamFails, UpstreamOffline, UpstreamsDiffer, UpstreamsFail
 from nefia.base.clock import NodeClock
 from nefia.hub.dns import messages
-from nefia.hub.dns.messages import Resolved
+from nefia.hub.dns.messages import Question, Resolved
 from nefia.hub.peers.dns_names import is_in_domain
 from nefia.state.records import NamedAddresses, TunnelDns
 
@@ -33,6 +33,9 @@ OUTSIDE_NAMES = ("www.microsoft.com", "www.apple.com", "s3.amazonaws.com")
 counts, since a filter may answer for one of them by itself, and one owner may have an outage."""
 _BLOCKED = ("0.0.0.0",)
 """The addresses with which Pi-hole and AdGuard Home answer for a blocked name."""
+_LOCALHOST = Question("localhost", wants_recursion=False)
+_VERSION = Question("version.bind", "TXT", "CH", wants_recursion=False)
+"""Most servers answer this by themselves, even if they resolve nothing but their own zones."""
 
 
 class Upstream(NamedTuple):
@@ -79,15 +82,15 @@ def upstreams_for(name: str, dns: TunnelDns) -> tuple[str, ...]:
 async def ask(clock: NodeClock, server: str, name: str) -> Resolved:
     """Ask for the addresses of a name. Raises TimeoutError for silence, and other OSErrors."""
     version = 6 if ":" in server else 4
-    query = messages.query(name, messages.ADDRESS_TYPES[version])
-    return await _exchange(clock, server, query, version)
+    return await _exchange(clock, server, Question(name, messages.ADDRESS_TYPES[version]), version)
 
 
 async def _ask_zone(clock: NodeClock, server: str, domain: str) -> Resolved:
-    return await _exchange(clock, server, messages.query(domain, messages.NAME_SERVERS), 4)
+    return await _exchange(clock, server, Question(domain, "NS"), 4)
 
 
-async def _exchange(clock: NodeClock, server: str, query: bytes, version: int) -> Resolved:
+async def _exchange(clock: NodeClock, server: str, question: Question, version: int) -> Resolved:
+    query = await trio.to_thread.run_sync(question.query, abandon_on_cancel=True)
     family = trio.socket.AF_INET6 if ":" in server else trio.socket.AF_INET
     with trio.socket.socket(family, trio.socket.SOCK_DGRAM) as sock:
         await sock.connect((server, messages.DNS_PORT))
@@ -95,7 +98,7 @@ async def _exchange(clock: NodeClock, server: str, query: bytes, version: int) -
             with clock.deadline_scope(clock.now() + ANSWER_SECONDS):
                 await sock.send(query)
                 packet = await sock.recv(MAX_ANSWER_BYTES)
-                if answer := messages.parse_answer(packet, messages.id_of(query), version):
+                if answer := messages.parse_answer(packet, query, version):
                     return answer
     raise TimeoutError
 
@@ -143,7 +146,7 @@ async def examine_one(clock: NodeClock, upstream: Upstream) -> Finding:
 async def presence(clock: NodeClock, server: str) -> Grade:
     """Grade a server by one query that needs no recursion. The best result is `ANSWERS`."""
     try:
-        answer = await _exchange(clock, server, _local_query(), 4)
+        answer = await _exchange(clock, server, _LOCALHOST, 4)
     except OSError:
         return Grade.SILENT
     return Grade.REFUSES if _is_refusal(answer) else Grade.ANSWERS
@@ -152,18 +155,10 @@ async def presence(clock: NodeClock, server: str) -> Grade:
 async def resolves(clock: NodeClock, server: str, name: str) -> bool:
     """Tell whether a server says that this outside name exists."""
     try:
-        answer = await _exchange(clock, server, _outside_query(name), 4)
+        answer = await _exchange(clock, server, Question(name), 4)
     except OSError:
         return False
     return answer.code == messages.NO_ERROR
-
-
-def _local_query() -> bytes:
-    return messages.query("localhost", messages.ADDRESS_TYPES[4], recurse=False)
-
-
-def _outside_query(name: str) -> bytes:
-    return messages.query(name, messages.ADDRESS_TYPES[4])
 
 
 async def _for_domain(clock: NodeClock, upstream: Upstream) -> Finding:
@@ -177,7 +172,7 @@ async def _for_domain(clock: NodeClock, upstream: Upstream) -> Finding:
 
 
 async def _for_outside_names(clock: NodeClock, server: str) -> Finding:
-    by_name = await _ask_all(clock, server, {it: _outside_query(it) for it in OUTSIDE_NAMES})
+    by_name = await _ask_all(clock, server, {it: Question(it) for it in OUTSIDE_NAMES})
     answers = [*by_name.values()]
     # A filter may deny some of the names. A server that denies all of them has no internet.
     existing = [name for name, it in by_name.items() if it.code == messages.NO_ERROR]
@@ -186,7 +181,7 @@ async def _for_outside_names(clock: NodeClock, server: str) -> Finding:
         return Finding(Grade.RESOLVES, telling_names=tuple(unfiltered or existing))
     # A server without the internet may try for long, or refuse. It can answer one of these.
     if all(map(_is_refusal, answers)):
-        own = {"localhost": _local_query(), "version": messages.version_query()}
+        own = {"localhost": _LOCALHOST, "version": _VERSION}
         answers += (await _ask_all(clock, server, own)).values()
     if not answers:
         return Finding(Grade.SILENT, "does not answer")
@@ -197,7 +192,7 @@ async def _for_outside_names(clock: NodeClock, server: str) -> Finding:
 
 
 async def _ask_all(
-    clock: NodeClock, server: str, queries: Mapping[str, bytes]
+    clock: NodeClock, server: str, queries: Mapping[str, Question]
 ) -> dict[str, Resolved]:
     """Send the queries at once, and return the answers that come, under the queries' keys."""
     answers = {}

@@ -36,9 +36,9 @@ class Hub:
         self._watch = UpstreamWatch(Clock())
         monkeypatch.setattr(upstreams, "_exchange", self._exchange)
 
-    async def _exchange(self, _clock, server, query, _version):
+    async def _exchange(self, _clock, server, question, _version):
         known = self.answers[server]
-        name = next((it for it in known if it.split(".")[-2:][0].encode() in query), None)
+        name = question.name
         self.outside_queries += name in OUTSIDE_NAMES
         if known.get(name) is None:
             await trio.sleep(upstreams.ATTEMPTS * upstreams.ANSWER_SECONDS)

@@ -5,6 +5,7 @@ from ipaddress import ip_address
 
 import pytest
 import trio
+from dns.rdatatype import RdataType
 
 from nefia.base.clock import TrioNodeClock
 from nefia.hub.dns import messages, upstreams
@@ -164,7 +165,7 @@ async def test_an_upstream_for_a_domain_is_asked_for_its_name_servers(server, en
     server.otherwise = entry
     upstream = Upstream("corp.example", LOOPBACK)
     assert await upstreams.examine_one(TrioNodeClock(), upstream) == finding
-    assert server.asked == [("corp.example", messages.NAME_SERVERS, True)]
+    assert server.asked == [("corp.example", RdataType.NS, True)]
 
 
 async def test_a_silent_upstream(server, monkeypatch):
@@ -190,7 +191,7 @@ async def test_an_upstreams_presence_needs_no_recursion(server, entry, offers_re
     server.otherwise = entry
     server.offers_recursion = offers_recursion
     assert await upstreams.presence(TrioNodeClock(), LOOPBACK) is grade
-    assert server.asked == [("localhost", messages.ADDRESS_TYPES[4], False)]
+    assert server.asked == [("localhost", RdataType.A, False)]
 
 
 async def test_only_a_name_that_exists_resolves(server):

@@ -10,8 +10,14 @@ import time
 from collections.abc import Callable
 from typing import NamedTuple
 
-from nefia.hub.dns import messages
-from nefia.hub.dns.messages import DNS_PORT, Resolved, parse_answer
+from nefia.hub.dns.messages import (
+    ADDRESS_TYPES,
+    DNS_PORT,
+    NO_SUCH_NAME,
+    Question,
+    Resolved,
+    parse_answer,
+)
 
 ANSWER_SECONDS = 1.0
 """The wait after each datagram."""
@@ -25,13 +31,13 @@ SMALL_PACKET_BYTES = 84
 
 def resolve(server: str, name: str, version: int) -> Resolved:
     """Ask for the name's addresses of this IP version."""
-    query = messages.query(name, messages.ADDRESS_TYPES[version])
-    query_id = messages.id_of(query)
+    try:
+        query = Question(name, ADDRESS_TYPES[version]).query()
+    except OSError:  # A search domain has made the name too long.
+        return Resolved(NO_SUCH_NAME, ())
     with socket.socket(_family(server), socket.SOCK_DGRAM) as sock:
         sock.connect((server, DNS_PORT))
-        return _exchange(
-            sock, query, QUERY_ATTEMPTS, lambda it: parse_answer(it, query_id, version)
-        )
+        return _exchange(sock, query, QUERY_ATTEMPTS, lambda it: parse_answer(it, query, version))
 
 
 def connect(address: str, port: int) -> None:
