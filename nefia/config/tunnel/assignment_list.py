@@ -59,6 +59,8 @@ def _two_columns(text: str) -> Table:
     first = _SEPARATOR.search(text)
     rows = [*spreadsheets.tidy_rows(text, first[0] if first else ",")]
     for line, cells in rows:
+        if {"device", "person"} & {*map(spreadsheets.word, cells)}:
+            raise wrong_line(line, "is a header, and needs both of the headings Device and Person")
         if len(cells) < 2 or _SEPARATOR.search(cells[0]):
             what = "needs a device and a person, with the same separator on every line"
             raise wrong_line(line, what)

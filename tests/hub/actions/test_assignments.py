@@ -148,6 +148,7 @@ def test_a_header_says_what_each_column_is(text, person, ignored):
         ("Device,Person\nb,Roe, Zoe", "Line 2 has more cells than the header"),
         ("Device,Person\na,Zoe\nb;Tom", "Line 3 .* the same separator"),
         ("Device,Owner,User\na,Zoe,Tom", "Line 1 has two headings"),
+        ("Device,Room\na,12", "Line 1 .* both of the headings"),
         (",Zoe", "no device"),
         ("a,Z\0oe", "hidden character"),
         ("Device,Person\na,", "gives 0"),
