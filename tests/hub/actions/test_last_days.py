@@ -132,6 +132,7 @@ async def test_an_outage_moves_no_date_and_leaves_cluster_time_alone(office, clo
     ]
 
 
+@pytest.mark.release
 async def test_a_last_day_within_the_outage_ends_access_and_deletes_no_key(office, clocks):
     await add_guest(office, "Gina", DAY)
     invited = await invite(office, "tablet", DAY)
@@ -158,6 +159,7 @@ async def test_clocks_that_are_set_without_an_outage_end_nothing(office, clocks)
     assert clocks.ends() == as_before(ends)
 
 
+@pytest.mark.release
 async def test_a_jump_after_the_clocks_have_settled_is_no_part_of_the_outage(office, clocks):
     await add(office, "till", 30 * DAY)
     ends = clocks.ends()
@@ -189,6 +191,7 @@ async def test_it_waits_for_a_majority_and_spares_what_is_set_meanwhile(office, 
     [(2 * DAY, 10), (20 * YEAR, 2 * SETTLING_SECONDS)],
     ids=["at the shutdown", "flat battery"],
 )
+@pytest.mark.release
 async def test_all_clocks_boot_in_the_past_until_ntp_answers(office, clocks, behind, until_ntp):
     await add(office, "till", 30 * DAY)
     ends = clocks.ends()
@@ -201,6 +204,7 @@ async def test_all_clocks_boot_in_the_past_until_ntp_answers(office, clocks, beh
     assert clocks.ends() == as_before(ends)
 
 
+@pytest.mark.release
 async def test_clocks_that_stay_behind_are_believed_in_the_end(office, clocks, monkeypatch):
     monkeypatch.setattr(calendar, "UNMEASURED_MS", 10_000)
     await clocks.set(n1=YEAR, n2=YEAR, n3=YEAR)
@@ -215,6 +219,7 @@ async def test_clocks_that_stay_behind_are_believed_in_the_end(office, clocks, m
     assert clocks.ends() == as_before(ends)
 
 
+@pytest.mark.release
 async def test_the_next_leader_makes_up_for_what_the_first_has_missed(office, clocks, monkeypatch):
     await add(office, "till", 30 * DAY)
     ends = clocks.ends()
@@ -229,6 +234,7 @@ async def test_the_next_leader_makes_up_for_what_the_first_has_missed(office, cl
     assert clocks.ends() == as_before(ends)
 
 
+@pytest.mark.release
 async def test_a_restore_that_raises_cluster_time_is_no_outage(office, clocks):
     await add(office, "till", 30 * DAY)
     ends = clocks.ends()
@@ -244,6 +250,7 @@ async def test_a_restore_that_raises_cluster_time_is_no_outage(office, clocks):
     assert clocks.ends() == as_before(ends)
 
 
+@pytest.mark.release
 async def test_the_devices_of_an_old_snapshot_keep_their_dates(office, clocks, nursery):
     await add(office, "till", 30 * DAY)
     ends = clocks.ends()
