@@ -1,12 +1,12 @@
 """A hub that nobody has given rules, whose operator reads no warning. Real packets tell."""
 
+import time
 from datetime import datetime, timedelta
 from itertools import pairwise
 from pathlib import Path
 
 import pytest
 
-from tests import faked_time
 from tests.lab.hosts import Host
 from tests.lab.laptops import Laptop, Tunnel
 from tests.lab.machines.namespace import namespaces
@@ -19,6 +19,7 @@ pytestmark = [pytest.mark.end_to_end, pytest.mark.netns, needs_wireguard]
 
 OFFICE = "192.0.2.22"
 STORAGE = "192.0.2.23"
+OUTAGE_SECONDS = 20
 
 
 class NewHub:
@@ -138,29 +139,23 @@ def test_a_leaver_loses_the_device_that_was_added_for_them_and_no_other(hub):
         hub.connect(file)
 
 
-@pytest.mark.skipif(not faked_time.LIBRARY, reason="needs libfaketime")
 def test_a_last_day_passes_while_the_hub_is_off(hub):
-    laptop = hub.add("laptop", "--owner Gina")
-    hub.add("till", "--expires 30d")
-    hub.run("person set Gina --expires 1d")
-    hub.connect(laptop)
-
     def tills_end() -> datetime:
-        return datetime.fromisoformat(
-            hub.node.call("tunnel_show", name="till")["peer"]["expires_at"]
-        )
+        till = hub.node.call("tunnel_show", name="till")["peer"]
+        return datetime.fromisoformat(till["expires_at"])
 
+    hub.add("till", "--expires 30d")
+    hub.connect(hub.add("laptop", "--owner Gina"))
     before = tills_end()
+    hub.run(f"person set Gina --expires {OUTAGE_SECONDS}s")
 
     hub.node.kill()
-    faked_time.set_offset(hub.directory / "clock", days=2)
-    variables = faked_time.environment(faked_time.LIBRARY, hub.directory / "clock")
-    hub.node.prefix += ("/usr/bin/env", *map("=".join, variables.items()))
+    time.sleep(OUTAGE_SECONDS)
     hub.node.start()
     hub.site.serving()
 
+    assert abs(tills_end() - before) < timedelta(seconds=OUTAGE_SECONDS / 2)
     assert not hub.opens(OFFICE)
-    assert abs(tills_end() - before) < timedelta(seconds=15)
     hub.run("person set Gina --expires 1d")
     until(lambda: hub.opens(OFFICE), "her file works again")
 
