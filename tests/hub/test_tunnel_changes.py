@@ -5,6 +5,7 @@ import re
 import socket
 import time
 from itertools import takewhile
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -45,6 +46,19 @@ async def test_an_edit_with_wg_syncconf_holds(inner, link):
     assert link.peers.keys() == {NEW, B, C}
     assert A not in "".join(link.told)
     assert not tunnel.status().note
+
+
+@simulated
+async def test_an_edit_that_the_tunnel_has_taken_counts_as_applied(inner, link):
+    """Otherwise a preferred standby with the old file would have no drift, and would take over."""
+    tunnel = await started(inner, link)
+    tunnel._on_file_followed = applied = Mock()
+    edit(tunnel, A, NEW)
+    await watch(tunnel, 2 * POLL_SECONDS)
+    applied.assert_not_called()
+    sync_file(tunnel, link)
+    await watch(tunnel, 2 * POLL_SECONDS)
+    applied.assert_called_once()
 
 
 @simulated

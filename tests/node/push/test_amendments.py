@@ -1,9 +1,15 @@
 """An amendment replaces one file of the version in force, and leaves all other edits alone."""
 
+from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
 import pytest
 
 from nefia.config.alert_channels import FILE_NAME, MODE, Channels
 from nefia.config.push.amendments import amended
+from nefia.config.schema.services import WireguardConfig
+from nefia.daemon.reload import reload_readers
 from nefia.tls.keystore import write_file
 from tests.config.pushed_files import open_directory  # noqa: F401
 from tests.node.push.machines import machines, three  # noqa: F401
@@ -108,3 +114,12 @@ async def test_a_rollback_to_it_installs_all_of_it(site):
 async def test_only_a_signed_version_is_amended(three):  # noqa: F811
     path = three.directory("n1") / FILE_NAME
     assert amended(three.daemons["n1"].config, three.history("n1"), path) is None
+
+
+async def test_only_a_running_service_that_names_the_file_is_reloaded():
+    states = {"wg0": "running", "wg1": "running", "wg2": "stopped"}
+    tunnels = [WireguardConfig(name=it, config=Path(f"/etc/wireguard/{it}.conf")) for it in states]
+    status = [SimpleNamespace(name=name, state=state) for name, state in states.items()]
+    services = Mock(status=lambda: status, reload=AsyncMock())
+    await reload_readers(services, tunnels, [tunnels[0].config, tunnels[2].config])
+    services.reload.assert_awaited_once_with("wg0")
