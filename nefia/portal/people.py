@@ -192,9 +192,9 @@ def _shut_out(visit: Visit, leaver: api.PersonDetail, done: str) -> Response:
     """Report no success while a device that may be the leaver's works. Their page lists those."""
     if leaver.person.state not in SUSPENDED:
         return visit.site.redirect(_url(leaver.person), words.UNDONE, "bad")
-    if not leaver.left_open:
+    if not (leaver.left_open or leaver.is_left_open_elsewhere):
         return _done(visit, leaver, done)
-    notice = f"{leaver.person.name} is suspended, but may still have one of the devices below."
+    notice = f"{leaver.person.name} is suspended, but may still have a device, as is said below."
     ended = words.ended(leaver.ended_invitations)
     return visit.done(
         _url(leaver.person), notice, in_effect=leaver.in_effect, warnings=ended, is_whole=False

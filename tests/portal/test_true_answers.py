@@ -7,6 +7,7 @@ import trio
 
 from nefia.base.errors import NefiaError
 from nefia.portal import words
+from nefia.state.commands import AddTunnelPeerV4
 from nefia.state.tunnels.visitors import MAX_RETIRED_PER_DAY
 from nefia.tls.tunnel_keys import public_key_of
 from tests.cli.fake_daemon import FakeDaemon, run
@@ -197,6 +198,15 @@ async def test_the_commands_list_the_invitations_that_have_ended(web, admin, sai
     await web.office.ask(action, who="ada", request_id="once")
     repeated = await web.office.ask(action, who="ada", request_id="once")
     assert "mac, zoes-phone" in said("person", *command, "ada", **{action: repeated})
+
+
+async def test_a_label_in_another_tunnel_is_not_named_but_spoils_the_success(web, admin):
+    await web.office.tunnel("add", service="wg1", name="backbone", public_key=(key := new_key()))
+    await web.office.commit(AddTunnelPeerV4("wg1", "backbone", key, owner="ops"))
+    page = await admin.press(await page_of(web, admin, "Ann", "/suspend"), "End all access")
+    assert notice(page)[0] == "bad"
+    assert "nefia person show" in page.one(id="left-open-elsewhere").text
+    assert "backbone" not in page.text
 
 
 # Staff who cannot add a device again.

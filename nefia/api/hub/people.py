@@ -147,6 +147,8 @@ class PersonDetail(ReadResult, kw_only=True):
     left_open: tuple[str, ...] = ()
     """For a suspended person, the first 1000 working peers whose owner is only a label from an
     older release, whatever that says. While there is one, the person may still have access."""
+    is_left_open_elsewhere: bool = False
+    """For the portal, which gets only the names of its own tunnel: another has such a peer."""
     ended_invitations: tuple[str, ...] = ()
     """The names in the invitations to and by the person that the request has ended."""
 

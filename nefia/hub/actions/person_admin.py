@@ -147,14 +147,14 @@ class PersonAdmin:
     async def portal_person(self, request: api.PortalPerson) -> api.PersonDetail:
         async with self._gate.visit(request, admin=True) as visit:
             person = await find_person(self._hubs, request.who)
-            return _within(visit.grant.service, await self._detail(person))
+            return await _within(visit, await self._detail(person))
 
     @performs(api.PortalAddPerson)
     async def portal_add_person(self, request: api.PortalAddPerson) -> api.PersonDetail:
         async with self._gate.visit(request, admin=True) as visit:
             identity = Identity.local(composed(request.name))
             added = await self._add(request, identity, visit.attempt, visit.grant.hash)
-            return _within(visit.grant.service, added)
+            return await _within(visit, added)
 
     @performs(api.PortalSetPerson)
     async def portal_set_person(self, request: api.PortalSetPerson) -> api.PersonDetail:
@@ -227,14 +227,14 @@ class PersonAdmin:
         async with self._gate.visit(asked, admin=True) as visit:
             grant = visit.grant
             if first := self._first_answer(asked, visit.attempt):
-                return _within(grant.service, await self._answer(first))
+                return await _within(visit, await self._answer(first))
             person = await find_person(self._hubs, asked.who)
             # A suspension opens nothing and destroys nothing, so it may reach locked peers too.
             is_suspension = isinstance(asked, api.PortalSuspendPerson)
             if not is_suspension or person.identity == grant.holder:
                 self.require_changeable(visit, person)
             command = ChangePerson(person.identity, person.name, by=grant.hash, **decided)
-            return _within(grant.service, await self._decide(asked, command, visit.attempt))
+            return await _within(visit, await self._decide(asked, command, visit.attempt))
 
     def _first_answer(self, asked: api.Who, attempt: Attempt) -> _Effects | None:
         """A repeat may not find the person, who has another name by now or is deleted."""
@@ -443,10 +443,20 @@ def _is_dry_run(asked: api.Who) -> bool:
     return isinstance(asked, api.PersonSettings) and asked.dry_run
 
 
-def _within(service: str, detail: api.PersonDetail) -> api.PersonDetail:
+async def _within(visit: Visit, detail: api.PersonDetail) -> api.PersonDetail:
     """The portal sees the peers of its own tunnel only."""
-    return replace(
+    service = visit.grant.service
+    devices = [each for each in detail.devices if each.service == service]
+    cut = replace(
         detail,
-        devices=[each for each in detail.devices if each.service == service],
+        devices=devices,
         regroupings=tuple([each for each in detail.regroupings if each.service == service]),
     )
+    if devices != detail.devices:
+        cut.warnings = ()  # These sentences may name any of the person's devices.
+    if detail.left_open or detail.admitted:
+        names = await visit.hubs.in_thread(lambda: {each.name for each in visit.directory.peers})
+        cut.admitted = [each for each in detail.admitted if each in names]
+        cut.left_open = tuple([each for each in detail.left_open if each in names])
+        cut.is_left_open_elsewhere = cut.left_open != detail.left_open
+    return cut
