@@ -274,7 +274,8 @@ def _cannot_touch(company: PortalCompany, page: Page, name: str) -> None:
             for body in (None, urlencode(fields)):
                 status, text = page.evaluate(FETCH, [url, body])
                 assert status in (403, 404, 405) or "removed already" in text, (url, body, status)
-                assert "out of date" not in text
+                assert "earlier sign-in" not in text, "the form was refused for its token"
+                assert "allow cookies" not in text, "the form was refused for its seed"
                 assert before["allowed_ips"][0].partition("/")[0] not in text
     for path in ("/add", "/invitations", "/invitations/new", "/sign-ins"):
         assert page.goto(URL + path).status == 403

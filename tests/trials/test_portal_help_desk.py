@@ -158,10 +158,17 @@ class HelpDesk(Desk):
     def replace_a_lost_phone(self) -> None:
         self.follow("Devices", "phone", "It is lost")
         self.sees("Its key stops working now", "lost")
+        second_tab = self.page.context.new_page()
+        second_tab.goto(self.page.url)
         click(self.page, "Revoke key and create link")
         self.sees("The old key is revoked", "lost-link")
         assert not self.company.phone_reaches()
         self.browser.accept(self.link())
+        key = self.company.peers()["phone"]["public_key"]
+        click(second_tab, "Revoke key and create link")
+        expect(second_tab.get_by_role("status")).to_contain_text("out of date")
+        assert self.company.peers()["phone"]["public_key"] == key
+        second_tab.close()
 
     def hand_out_a_new_name_server(self) -> None:
         self.follow("Access", "Name servers")
@@ -187,6 +194,10 @@ class HelpDesk(Desk):
         self.follow("Devices", "Add device")
         self.submit("Add device", {"Device name": "tablet", "Group": "sales"})
         self.sees("Download the file", "handout")
+        self.company.nefia("tunnel", "disable", "tablet")
+        expect(self.page.locator("#connection")).to_contain_text("disabled")
+        self.company.nefia("tunnel", "enable", "tablet")
+        expect(self.page.locator("#connection")).to_contain_text("Waiting")
         self.page.goto(URL)
         self.follow("People", "Gina Roe")
         self.follow("End all access")
