@@ -152,7 +152,7 @@ def _seen_key(visit: Visit) -> str:
     """Return the device's key on the page that had this form or link. A typed address has none."""
     key = visit.form["key"] or visit.query("key")
     if visit.submitted and not key:
-        raise Stale(_url_of(_name(visit)), "the portal was upgraded")
+        raise Stale(_url_of(_name(visit)), "its form has changed")
     return key
 
 

@@ -5,9 +5,12 @@ row in one of the two tables.
 """
 
 import re
+from unittest.mock import AsyncMock
 
 import pytest
 
+from nefia.base.errors import NoLeader
+from nefia.hub.actions.grants import GrantActions
 from nefia.tls.tunnel_keys import public_key_of
 from tests.hub.actions.office import new_key
 from tests.portal.forms import NEW_KEY, SCENES, ask, history
@@ -237,6 +240,24 @@ async def test_reloading_a_loss_leaves_the_replacement_its_key(web, admin):
     key = (await use(web, await admin.press(form, "Revoke key and create link"))).private_key
     assert (await admin.press(form, "Revoke key and create link")).status == 410
     assert (await web.office.peer("pc"))["public_key"] == public_key_of(key)
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+async def test_a_loss_that_broke_off_before_its_link_goes_on_unless_it_is_replaced(
+    web, admin, monkeypatch, is_replaced
+):
+    form = await admin.open("/device/reissue?name=pc&lost=1")
+    with monkeypatch.context() as patch:
+        patch.setattr(GrantActions, "store_invitation", AsyncMock(side_effect=NoLeader("none")))
+        failed = await admin.press(form, "Revoke key and create link")
+    if is_replaced:
+        await use(web, (await web.office.tunnel("reissue", name="pc"))["url"])
+    key = (await web.office.peer("pc"))["public_key"]
+
+    answer = await admin.press(failed, "Try again")
+
+    assert bool(answer.all(id="link")) != is_replaced
+    assert (await web.office.peer("pc"))["public_key"] == key
 
 
 async def test_reloading_brings_no_revoked_link_back(web, admin):

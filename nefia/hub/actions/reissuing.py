@@ -76,10 +76,10 @@ class Reissuing:
         hub = await hubs.in_thread(lambda: hub_of(tunnel, directory))
         require_reachable(hub)
         warnings = tuple(ClientFile.of(hub, peer.client, group=peer.group).warnings())
-        is_retry = hash_of(secret) in hubs.node.machine.tunnels.grants.table.records
+        has_link = hash_of(secret) in hubs.node.machine.tunnels.grants.table.records
+        is_retry = has_link or attempt.is_repeat
         if request.lost and attempt.is_repeat and not is_lost_key(peer.public_key):
             raise refusal("used")  # The lost device has a replacement, whose key must stay.
-        is_retry = is_retry or attempt.is_repeat
         if request.lost and attempt.request_id:
             attempt = evolve(attempt, request_id=f"{attempt.request_id} link")
         key = peer.public_key
