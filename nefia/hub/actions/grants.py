@@ -25,9 +25,9 @@ from nefia.config.tunnel.peer_names import as_name, as_stored, composed
 from nefia.hub.actions import name_servers
 from nefia.hub.actions.together import Attempt, Plan
 from nefia.hub.hubs import Hubs, hub_of
-from nefia.hub.peers import claims, obstacles, peer_settings
+from nefia.hub.peers import claims, peer_settings
 from nefia.hub.peers.free_addresses import room_of
-from nefia.hub.people import comparison, holder, namesakes
+from nefia.hub.people import comparison, holder, namesakes, obstacles
 from nefia.hub.people.listing import Roster, known_people
 from nefia.state.commands import AddGrant, Command, RevokeGrants, Step
 from nefia.state.limits import DAY_MS

@@ -50,14 +50,14 @@ from nefia.hub.actions.together import commit_with_history
 from nefia.hub.dns.settings import lost_upstreams
 from nefia.hub.hubs import Hubs, hub_of
 from nefia.hub.link.forwarding import is_gateway
-from nefia.hub.peers import obstacles, peer_settings
+from nefia.hub.peers import peer_settings
 from nefia.hub.peers.address_reuse import former_holders
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import (
     PeerDirectory,
     protected_networks,
 )
-from nefia.hub.people import holder
+from nefia.hub.people import holder, obstacles
 from nefia.hub.people.events import events_of_guest
 from nefia.hub.people.listing import Roster, find_person
 from nefia.hub.service import Tunnel

@@ -21,9 +21,9 @@ from nefia.hub.actions.lifetimes import with_lifetime
 from nefia.hub.actions.provider import name_of
 from nefia.hub.actions.rechecks import Rechecks
 from nefia.hub.actions.visit import Visit, active_peer, check
-from nefia.hub.peers import obstacles
 from nefia.hub.peers.claims import group_of
 from nefia.hub.peers.lost_keys import is_placeholder
+from nefia.hub.people import obstacles
 from nefia.hub.people.left_behind import left_behind
 from nefia.state.commands import RenewDevices, RevokeGrants
 from nefia.state.records import Grant, GrantKind, Identity

@@ -25,12 +25,12 @@ from nefia.hub.actions.peer_admin import PeerAdmin
 from nefia.hub.actions.receipts import Receipts
 from nefia.hub.actions.together import Attempt, commit_with_history
 from nefia.hub.hubs import Hubs, hub_of, is_connected
-from nefia.hub.peers import locks, obstacles
+from nefia.hub.peers import locks
 from nefia.hub.peers.free_addresses import room_of
 from nefia.hub.peers.known_peer import KnownPeer, person_name
 from nefia.hub.peers.lost_keys import is_ended_key, is_lost_key
 from nefia.hub.peers.peer_directory import PeerDirectory
-from nefia.hub.people import comparison
+from nefia.hub.people import comparison, obstacles
 from nefia.hub.service import Tunnel
 from nefia.state import commands
 from nefia.state.records import Grant, GrantKind, Identity, Outcome, PeerState
