@@ -93,6 +93,10 @@ class LeaderServices:
         """Return for how long the service has been running here without a break, or 0."""
         return 0.0
 
+    def has_passed_check(self, name: str, since: float) -> bool:
+        """Return False while a running service has yet to pass a check that began `since` then."""
+        return True
+
     async def attendance(self, since: float, deadline: float) -> list[Attendance]:
         """Return the count of each tunnel that has called devices `since` then, by `deadline`."""
         return []

@@ -318,6 +318,13 @@ class HealthSource:
         await trio.sleep_forever()
         raise AssertionError
 
+    def has_passed_since(self, name: str, since: float) -> bool:
+        """Return whether a running service has no check, or has passed one that began `since` then.
+
+        If not, its next check is brought forward, unless the last has failed.
+        """
+        return True
+
     def obstacle(self, config: Supervisable) -> str:
         """Return the reason why the service cannot start here now, or ""."""
         return ""

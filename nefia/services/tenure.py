@@ -685,6 +685,9 @@ class TenureManager(LeaderServices):
                 return self._clock.now() - each.since
         return 0.0
 
+    def has_passed_check(self, name: str, since: float) -> bool:
+        return self._health.has_passed_since(name, since)
+
     async def attendance(self, since: float, deadline: float) -> list[Attendance]:
         tunnels = [it.service for it in self.supervisor.all if isinstance(it.service, CallsDevices)]
         counts = [await each.attendance(since, deadline) for each in tunnels]

@@ -2,6 +2,7 @@
 
 import json
 import os
+from functools import cache
 
 import pytest
 import trio
@@ -59,6 +60,30 @@ async def test_a_bad_version_undoes_itself_and_harms_no_other_service(behaviour)
         assert [life.service for life in site.lives.lives].count("dns") == 1
         assert alerts(leader) == ["version_reverted"]
         assert "version_failed" not in site.codes(leader)
+
+
+@pytest.mark.release
+@pytest.mark.parametrize(
+    ("keys", "failing", "exit_code"),
+    [
+        ({}, range(7, 1000), EXIT_REVERTED),
+        ({"check_interval": "30s"}, range(1, 1000), EXIT_REVERTED),
+        ({}, range(9, 12), 0),
+    ],
+    ids=["shortly before the end", "between two checks", "for a moment"],
+)
+async def test_a_trial_ends_with_a_check(monkeypatch, keys, failing, exit_code):
+    """Version 2 answers with errors in the `failing` seconds after its first check."""
+    first_check_at = cache(trio.current_time)
+
+    async def check_http(url):
+        is_new = site.last_runs["web"] == "good 2"
+        return "500" if is_new and int(trio.current_time() - first_check_at()) in failing else ""
+
+    monkeypatch.setattr("nefia.services.checks.health.check_http", check_http)
+    async with deployments() as site:
+        pushed = await site.deploy(site.members[1], "good 2", check_http="http://web/", **keys)
+        assert pushed.exit_code == exit_code, pushed.output
 
 
 async def test_a_repeated_push_fails_again_but_a_deployment_of_the_good_files_does_not():

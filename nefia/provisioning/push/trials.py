@@ -10,6 +10,7 @@ checked here: whether a `before_start` has begun, and whether a rollback would n
 The trial's record also says whose `migrate` is due, which the supervisor asks before each start.
 """
 
+import math
 from collections.abc import Iterator
 from contextlib import suppress
 
@@ -109,10 +110,24 @@ class TrialKeeper(VersionSource):
         return verdict
 
     async def _judge(self, trial: Trial) -> Verdict | None:
+        """A version is good only once its services pass one more check.
+
+        By default, a server that stops answering has failed only after 12 s, and with a longer
+        `check_interval` it may not have been asked at all.
+        """
         judge = Judge(trial.pending, is_way_back=bool(trial.replaces))
+        services = self._node.services
+        steady_at = math.inf
         while self._if_due(trial.version):
-            if verdict := self._look(judge, trial.version):
+            verdict = self._look(judge, trial.version)
+            if verdict is None:
+                steady_at = math.inf
+            elif verdict.error:
                 return verdict
+            else:
+                steady_at = min(steady_at, self._outside.clock.now())
+                if all(services.has_passed_check(name, steady_at) for name in trial.pending):
+                    return verdict
             await self._outside.sleep(LOOK_SECONDS)
         return None
 

@@ -4,12 +4,14 @@ Commands run below a helper process (`client`), and the kernel reports changes o
 (`links`), so nothing here can block the event loop or the guard.
 """
 
+import math
 from collections.abc import Awaitable, Callable
 from functools import partial
 
 import trio
+from attrs import define, field
 
-from nefia.base.clock import NodeClock, sleep
+from nefia.base.clock import NodeClock
 from nefia.config.schema.service_base import ServiceBase
 from nefia.guard import NODE_ID
 from nefia.services.checks.client import Checks
@@ -19,6 +21,15 @@ from nefia.services.interface import DataSource, HealthSource, Supervisable, Ten
 from nefia.services.kinds import kind_of
 from nefia.services.links import Links
 from nefia.services.virtual_ip.conflict_monitor import AddressMonitor
+
+
+@define
+class _Checking:
+    """The repeated check of one running service."""
+
+    passed_at: float = -math.inf
+    """When the last check that has passed began."""
+    is_wanted_now: trio.Event = field(factory=trio.Event)
 
 
 class Health(HealthSource):
@@ -43,6 +54,7 @@ class Health(HealthSource):
         self._node_id = node_id
         self._clock = clock
         self._checks = Checks(clock)
+        self._checking: dict[str, _Checking] = {}
         self.unstartable: dict[str, str] = {}
         """The error of each service whose `can_run` could not be started at its last run."""
 
@@ -112,6 +124,13 @@ class Health(HealthSource):
             env_file=config.environment_file,
         )
 
+    def has_passed_since(self, name: str, since: float) -> bool:
+        checking = self._checking.get(name)
+        if checking is None or checking.passed_at >= since:
+            return True
+        checking.is_wanted_now.set()
+        return False
+
     def obstacle(self, config: Supervisable) -> str:
         return kind_of(config).obstacle(self.addresses)
 
@@ -138,12 +157,25 @@ class Health(HealthSource):
 
     async def _check_failure(self, config: ServiceBase, tenure: Tenure) -> str:
         """Wait until the check has failed `check_failures` times in a row, and return the error."""
+        checking = self._checking[config.name] = _Checking()
+        try:
+            return await self._keep_checking(config, tenure, checking)
+        finally:
+            if self._checking.get(config.name) is checking:
+                del self._checking[config.name]
+
+    async def _keep_checking(self, config: ServiceBase, tenure: Tenure, checking: _Checking) -> str:
         failed_at: list[float] = []
         while True:
-            await sleep(self._clock, config.check_interval)
+            checking.is_wanted_now = trio.Event()
+            with self._clock.deadline_scope(self._clock.now() + config.check_interval):
+                if failed_at:  # The service gets all its time to recover.
+                    await trio.sleep_forever()
+                await checking.is_wanted_now.wait()
             asked_at = self._clock.now()
             error = await self._ask(config, "check", tenure.environment("leader", config))
             if not error:
+                checking.passed_at = asked_at
                 failed_at.clear()
                 continue
             failed_at.append(asked_at)
