@@ -23,12 +23,15 @@ _SEARCH = 0o1
 
 
 def mode_of(file: Path | int) -> int:
-    """Return an `st_mode` that admits no reader whom the ACL keeps out. Raises OSError.
+    return narrowed(os.stat(file).st_mode, file)
+
+
+def narrowed(mode: int, file: Path | int) -> int:
+    """Narrow the file's `st_mode` to admit no reader whom the ACL keeps out. Raises OSError.
 
     An ACL can open a file to everybody except one user, which a mode cannot express. The mode
     then shuts out each class to which that user may belong.
     """
-    mode = os.stat(file).st_mode
     mask = (mode & stat.S_IRWXG) >> 3
     needed = _SEARCH if stat.S_ISDIR(mode) else _READ
     for tag, permissions, _ in _entries(file):

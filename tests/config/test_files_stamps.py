@@ -85,7 +85,7 @@ def test_each_change_shows(app, settled, change):
 def test_new_data_shows(app, settled):
     assert look_at(app)[1] == []
     assert look_at(app, accept_local_data=(f"{app}/lib",))[1] != []
-    (app / "lib/a.js").write_bytes(SQLITE_HEADER)
+    (app / "lib/a.js").write_bytes(SQLITE_HEADER.ljust(512))
     assert look_at(app)[1] != []
 
 

@@ -19,12 +19,13 @@ from nefia.config.files.sets import MAX_BYTES, contents_of
 from nefia.config.push import bodies, history
 from nefia.config.push.bodies import Bodies
 from nefia.config.push.bundle import Bundle, digest_of, pack, repack
-from nefia.config.push.changes import describe
+from nefia.config.push.changes import describe, hidden_differences
 from nefia.config.push.history import History
 from nefia.config.push.plan import PushPlan
 from nefia.config.push.store import Kept
 from nefia.storage.backup import archive
 from tests.config.pushed_files import Pair, configure
+from tests.config.pushed_files import open_directory as open_directory
 from tests.config.pushed_files import small_limits as small_limits
 
 pytestmark = pytest.mark.usefixtures("small_limits")
@@ -190,3 +191,24 @@ def test_the_kept_bodies_are_bounded(pair, monkeypatch):
         (pair.source / "lib.js").write_text(f"draft {number}" * 100)
         pack(pair.sender, b"", keeps_body=True)
     assert len([*(pair.source.parent / ".push").glob("*.body")]) == 5
+
+
+@pytest.mark.parametrize(
+    ("content", "is_secret"),
+    [
+        (b"\0RSA PRIVATE KEY\0EC PRIVATE KEY\0", False),
+        (b'START = "-----BEGIN OPENSSH PRIVATE KEY-----"\nEND = ""', False),
+        (b"-----BEGIN PRIVATE KEY-----\n" + b"MIIEvg" * 10, True),
+        (b'{"private_key": "-----BEGIN PRIVATE KEY-----\\n' + b"MIIEvg" * 10, True),
+    ],
+    ids=["OpenSSL", "a parser", "a key", "a key in JSON"],
+)
+def test_a_library_that_only_mentions_keys_does_not_block_the_way_back(
+    open_directory, content, is_secret
+):
+    pair = Pair(open_directory)
+    pair.sender = configure(pair.source.parent, files=[pair.source])
+    (pair.source / "library").write_bytes(bytes(PIECE_BYTES - 30) + content)
+    old = sent(pair)
+    (pair.source / "library").write_bytes(bytes(200))
+    assert hidden_differences(old, sent(pair)) == ([f"{pair.target}/library"] if is_secret else [])

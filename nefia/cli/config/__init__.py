@@ -10,6 +10,7 @@ also signed the rollback with which the leader goes back if that trial fails.
 """
 
 import os
+import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
@@ -95,6 +96,7 @@ PUSH_SECONDS = 150.0
 """The time limit for the daemon's answer. It exceeds the limits of all steps of a push."""
 LARGE_PUSH_SECONDS = 900.0
 """The same for a bundle with a body."""
+CATCH_UP_SECONDS = 60.0
 STATUS_SECONDS = 3.0
 """How long a check waits for the daemon, without which it works too."""
 
@@ -245,6 +247,7 @@ def push_of(
     status = setup.call(GetStatus())
     packing = partial(pack, config)
     if sources:
+        status = status if force else _caught_up(setup, status)
         packing = partial(repack, staged_bundle(config, sources, force=force))
     return SignedPush(
         setup, config, status, packing, force=force, no_revert=no_revert, is_staged=bool(sources)
@@ -262,6 +265,21 @@ def push_of_file(setup: Setup, config: Config, path: Path) -> SignedPush:
     if status.feature_level >= TRIALS_LEVEL and (bundle := amended(config, history, path)):
         return SignedPush(setup, config, status, partial(repack, bundle), is_staged=True)
     return SignedPush(setup, config, status, partial(pack, config))
+
+
+def _caught_up(setup: Setup, status: Status) -> Status:
+    """Give this node time to install the newest version, and return its status then.
+
+    A script's next push may come while a slow or restarted server is still at the last one.
+    """
+    deadline = time.monotonic() + CATCH_UP_SECONDS
+    while time.monotonic() < deadline:
+        versions = status.config_version
+        if versions is None or versions.node == versions.cluster:
+            break
+        time.sleep(config_trial.POLL_SECONDS)
+        status = setup.call(GetStatus())
+    return status
 
 
 @config.command()
@@ -436,12 +454,26 @@ class SignedPush:
             note(f"Not checked on these unreachable members: {absent}.")
         return checked
 
+    def _require_packed_on(self, newest: int) -> None:
+        """Raise Conflict if another version has come since this node's files were read.
+
+        What the push does not replace is as in the version before, so it would undo the other.
+        """
+        versions = self._status.config_version
+        if newest and newest != (versions.node if versions else 0):
+            raise Conflict(
+                f"version {newest} has arrived while this command was reading the files",
+                changed=False,
+                hint="run the command again",
+            )
+
     def check_quietly(self) -> Answer[PushChecked]:
         versions = self._status.config_version
         audience = check_audience(self._status.cluster_id or "")
         statement = self._signed(audience, 1 + (versions.cluster if versions else 0), self._bundle)
         try:
-            return self._setup.answer(ConfigCheck(statement, *self._source), timeout=self._seconds)
+            request = ConfigCheck(statement, *self._source)
+            checked = self._setup.answer(request, timeout=self._seconds)
         except OutcomeUnknown:
             raise OutcomeUnknown(
                 "the daemon did not finish the check", changed=False, hint="run the command again"
@@ -452,6 +484,9 @@ class SignedPush:
         except KeyboardInterrupt:
             note("\nInterrupted. Nothing was changed.")
             raise
+        if self._is_staged and not self._force:
+            self._require_packed_on(checked.result.version - 1)
+        return checked
 
     def require_no_repeat(self, checked: PushChecked) -> None:
         """Raise NefiaError if this only repeats a push that has failed and was rolled back.

@@ -8,7 +8,9 @@ proved the set has thus vouched for the body too.
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from hashlib import sha256
+from itertools import accumulate
 from pathlib import Path
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -19,7 +21,6 @@ from nefia.config.files.contents import (
     described,
     digest_of_content,
     pieces_of,
-    read_pieces,
 )
 from nefia.config.files.sets import SMALL_ENTRIES, FileSet
 
@@ -28,6 +29,14 @@ def is_large(sets: Sequence[FileSet]) -> bool:
     """Return whether the sets need a body. nefia 0.10.0 cannot take such sets."""
     entries = [entry for each in sets for entry in each.entries.values()]
     return len(entries) > SMALL_ENTRIES or any(isinstance(it.content, OnDisk) for it in entries)
+
+
+class Shared(NamedTuple):
+    """A stretch that two bodies have in common."""
+
+    start: int
+    end: int
+    start_in_other: int
 
 
 class Body:
@@ -55,11 +64,11 @@ class Body:
 
     def is_at(self, path: Path) -> bool:
         """Return whether that file is this body, whole."""
-        with suppress(OSError), path.open("rb") as file:
+        with suppress(OSError), path.open("rb", buffering=PIECE_BYTES) as file:
             for expected, content in self._contents.items():
                 found = sha256()
-                for piece in read_pieces(file, len(content)):
-                    found.update(piece)
+                for bytes_left in range(len(content), 0, -PIECE_BYTES):
+                    found.update(file.read(min(bytes_left, PIECE_BYTES)))
                 if found.digest() != expected:
                     return False
             return not file.read(1)
@@ -71,12 +80,33 @@ class Body:
 
     def sets_at(self, place: str) -> tuple[FileSet, ...]:
         """Return the sets so that their contents are read from the body at this real path."""
-        located = {}
-        offset = 0
-        for digest, content in self._contents.items():
-            located[digest] = replace(described(content), place=place, offset=offset)
-            offset += len(content)
-        return self._sets_with(lambda content: located[digest_of_content(content)])
+        offsets = self._offsets()
+
+        def located(content: Content) -> OnDisk:
+            known = content if isinstance(content, OnDisk) else described(content)
+            return replace(known, place=place, offset=offsets[known.digest])
+
+        return self._sets_with(located)
+
+    def shared_with(self, other: Body) -> list[Shared]:
+        """Return the stretches that `other` has too, in their order here."""
+        offsets = other._offsets()
+        found: list[Shared] = []
+        for digest, start in self._offsets().items():
+            there = offsets.get(digest)
+            if there is None:
+                continue
+            end = start + len(self._contents[digest])
+            last = found[-1] if found else None
+            if last and last.end == start and there - last.start_in_other == start - last.start:
+                found[-1] = Shared(last.start, end, last.start_in_other)
+            else:
+                found.append(Shared(start, end, there))
+        return found
+
+    def _offsets(self) -> dict[bytes, int]:
+        starts = accumulate(map(len, self._contents.values()), initial=0)
+        return dict(zip(self._contents, starts, strict=False))
 
     def _sets_with(self, new: Callable[[Content], Content]) -> tuple[FileSet, ...]:
         return tuple(each.with_contents(lambda _, content: new(content)) for each in self._sets)

@@ -153,7 +153,7 @@ def changes_between(old: Mapping[str, Entry], new: Mapping[str, Entry]) -> list[
     # What lies below a replaced path is no change of its own, but a part of that path's new tree.
     replaced: dict[str, Tree | None] = {}
     for path in sorted({*old, *new}, key=lambda path: path.split("/")):
-        parent, name = os.path.split(path)
+        parent, _, name = path.rpartition("/")
         if parent not in replaced and old.get(path) == new.get(path):
             continue
         tree = Tree(new[path], *owners_of(path, new[path])) if path in new else None

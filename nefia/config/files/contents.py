@@ -6,10 +6,11 @@ state has only a description of each file, and says where the content can be rea
 """
 
 import os
+import re
 import stat
 from collections.abc import Iterable, Iterator
 from hashlib import sha256
-from typing import BinaryIO, Self, TypeAlias
+from typing import Self, TypeAlias
 
 import msgspec
 from msgspec.structs import replace
@@ -21,9 +22,11 @@ PIECE_BYTES = 1024 * 1024
 HEAD_BYTES = 16
 PRIVATE_KEY = b"PRIVATE KEY"
 """Every key in PEM has these words."""
+_KEY_IN_PEM = re.compile(rb"PRIVATE KEY[A-Z ]{0,8}-----.{0,200}?[A-Za-z0-9+/]{40}", re.DOTALL)
+_LONGEST_MATCH = 300
 
 
-class OnDisk(msgspec.Struct, frozen=True, array_like=True):
+class OnDisk(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Stands for the bytes of a file, and is equal to them. The fields are part of the formats."""
 
     size: int
@@ -60,7 +63,7 @@ class OnDisk(msgspec.Struct, frozen=True, array_like=True):
                 with open(os.open(name, READING, dir_fd=parent), "rb", buffering=0) as file:
                     file.seek(self.offset)
                     digest = sha256()
-                    for piece in read_pieces(file, self.size):
+                    for piece in read_pieces(file.fileno(), self.size):
                         digest.update(piece)
                         yield piece
                 if digest.digest() == self.digest:
@@ -88,9 +91,11 @@ class OnDisk(msgspec.Struct, frozen=True, array_like=True):
         return b"".join(self.pieces())
 
     def __eq__(self, other: object) -> bool:
-        if not isinstance(other, bytes | OnDisk):
-            return NotImplemented
-        return len(other) == self.size and digest_of_content(other) == self.digest
+        if isinstance(other, OnDisk):
+            return other.digest == self.digest and other.size == self.size
+        if isinstance(other, bytes):
+            return len(other) == self.size and digest_of_content(other) == self.digest
+        return NotImplemented
 
     def __ne__(self, other: object) -> bool:
         return not self == other
@@ -112,11 +117,25 @@ def digest_of_content(content: Content) -> bytes:
     return sha256(content).digest() if isinstance(content, bytes) else content.digest
 
 
+def mentions_private_key(content: Content) -> bool:
+    return PRIVATE_KEY in content
+
+
+def holds_private_key(content: Content) -> bool:
+    """A library that handles keys, such as OpenSSL, only mentions them. Raises NefiaError."""
+    window = b""
+    for piece in pieces_of(content) if mentions_private_key(content) else ():
+        window = window[-_LONGEST_MATCH:] + piece
+        if _KEY_IN_PEM.search(window):
+            return True
+    return False
+
+
 def pieces_of(content: Content) -> Iterable[bytes]:
     return [content] if isinstance(content, bytes) else content.pieces()
 
 
-def read_pieces(file: BinaryIO, most_bytes: int, piece_bytes: int = PIECE_BYTES) -> Iterator[bytes]:
-    while most_bytes > 0 and (piece := file.read(min(most_bytes, piece_bytes, PIECE_BYTES))):
+def read_pieces(file: int, most_bytes: int, piece_bytes: int = PIECE_BYTES) -> Iterator[bytes]:
+    while most_bytes > 0 and (piece := os.read(file, min(most_bytes, piece_bytes, PIECE_BYTES))):
         most_bytes -= len(piece)
         yield piece

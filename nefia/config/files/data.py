@@ -15,8 +15,9 @@ import os
 import pwd
 import shlex
 import stat
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import cache, cached_property
 from itertools import chain, islice
 from typing import Any, NamedTuple
 
@@ -37,6 +38,7 @@ from nefia.config.schema.top_level import Config
 MAX_NAMED = 10
 """The most places that are named for one path of `files:`."""
 SQLITE_HEADER = b"SQLite format 3\0"
+SMALLEST_PAGE_BYTES = 512
 JOURNALS = ("-wal", "-shm", "-journal")
 _EVERYBODY = "other"
 _MOVE = "move it elsewhere, or list only the code in files:"
@@ -79,6 +81,13 @@ class DataRules:
                 if isinstance(declared, list | tuple):
                     accepted += map(str, declared)
         return cls(users, real_paths(accepted), real_paths(own_files))
+
+    def is_declared(self, path: str) -> bool:
+        return f"{path}/".startswith(self._declared_prefixes) and path not in self.own_files
+
+    @cached_property
+    def _declared_prefixes(self) -> tuple[str, ...]:
+        return tuple(each.removesuffix("/") + "/" for each in self.accepted)
 
     def user_among(self, writers: Iterable[str]) -> str:
         """Return a service's user who has one of these names, or ""."""
@@ -163,10 +172,10 @@ def _why_data(seen: _Seen, rules: DataRules) -> tuple[str, str] | None:
     """Return what makes an entry data, and the cure."""
     if seen.is_database:
         return "is an SQLite database", _MOVE
-    if seen.path not in rules.own_files and any(is_within(seen.path, it) for it in rules.accepted):
+    if rules.is_declared(seen.path):
         cure = "list only the code in files:. If a project only reads it, mount it with :ro instead"
         return "is declared as data", cure
-    if user := rules.user_among(seen.writers):
+    if seen.writers and (user := rules.user_among(seen.writers)):
         closing = f"chmod -R a-w {shlex.quote(seen.path)}"
         cure = f"if it holds data, {_MOVE}; if it holds only code, run {closing}"
         return f"can be written by the user {user}", cure
@@ -185,16 +194,17 @@ def _in_set(files: FileSet, path: str, top: str) -> Iterator[_Seen]:
 
 def _on_disk(top: str, rules: DataRules) -> Iterator[_Seen]:
     """Enter no directory of data, which may be large. Raises OSError."""
+    owners = cache(lambda uid, gid: (user_name(uid), group_name(gid)))
 
     def walk(parent: int, path: str, depth: int) -> Iterator[_Seen]:
-        name = os.path.basename(path)
+        name = path.rpartition("/")[2]
         with suppress(OSError):  # It has just gone, or reading the files reports the error.
-            mode = os.lstat(name, dir_fd=parent).st_mode
-            if not stat.S_ISDIR(mode):
-                yield _Seen(path, stat.S_ISREG(mode) and _is_database(parent, name))
+            found = os.lstat(name, dir_fd=parent)
+            if not stat.S_ISDIR(found.st_mode):
+                yield _Seen(path, _has_whole_pages(found) and _is_database(parent, name))
                 return
             with opened(name, parent) as directory:
-                seen = _Seen(path, writers=_writers_of(directory))
+                seen = _Seen(path, writers=_writers_of(directory, owners))
                 yield seen
                 if depth > MAX_DEPTH or _why_data(seen, rules):
                     return
@@ -206,6 +216,11 @@ def _on_disk(top: str, rules: DataRules) -> Iterator[_Seen]:
         yield from islice(walk(parent, top, 0), MAX_ENTRIES)
 
 
+def _has_whole_pages(found: os.stat_result) -> bool:
+    """A database has, and few other files. This spares opening each file of an application."""
+    return stat.S_ISREG(found.st_mode) and found.st_size % SMALLEST_PAGE_BYTES == 0
+
+
 def _is_database(parent: int, name: str) -> bool:
     descriptor = os.open(name, READING, dir_fd=parent)
     try:
@@ -214,9 +229,10 @@ def _is_database(parent: int, name: str) -> bool:
         os.close(descriptor)
 
 
-def _writers_of(directory: int) -> frozenset[str]:
+def _writers_of(directory: int, owners: Callable[[int, int], tuple[str, str]]) -> frozenset[str]:
     found = os.fstat(directory)
-    names = [*_writers(acl.mode_of(directory), user_name(found.st_uid), group_name(found.st_gid))]
+    mode = acl.narrowed(found.st_mode, directory)
+    names = [*_writers(mode, *owners(found.st_uid, found.st_gid))]
     uids, gids = acl.named_writers(directory)
     names += [f"user:{user_name(uid)}" for uid in uids]
     names += [f"group:{group_name(gid)}" for gid in gids]

@@ -108,28 +108,37 @@ def hidden(path: Path, ending: str) -> str:
 
 
 def is_hidden(name: str) -> bool:
-    return bool(_HIDDEN.fullmatch(name))
+    return name.startswith(".") and bool(_HIDDEN.fullmatch(name))
 
 
 @contextmanager
 def opened(directory: str | Path, parent: int | None = None) -> Iterator[int]:
     """Open a directory by its real path, or by its name in `parent`. Raises OSError."""
+    result = _open_path(directory) if parent is None else _open_in(parent, directory)
+    try:
+        yield result
+    finally:
+        os.close(result)
+
+
+def _open_in(parent: int, name: str | Path) -> int:
+    assert "/" not in str(name), "only the last part of a path is kept from being a link"
+    return os.open(name, _DIRECTORY, dir_fd=parent)
+
+
+def _open_path(directory: str | Path) -> int:
     *above, last = Path(directory).parts
-    descriptor = None if parent is None else os.dup(parent)
+    descriptor = None
     try:
         for name in above:  # O_PATH needs no permission to list the directory.
             outer = descriptor
             descriptor = os.open(name, _DIRECTORY | os.O_PATH, dir_fd=outer)
             if outer is not None:
                 os.close(outer)
-        result = os.open(last, _DIRECTORY, dir_fd=descriptor)
+        return os.open(last, _DIRECTORY, dir_fd=descriptor)
     finally:
         if descriptor is not None:
             os.close(descriptor)
-    try:
-        yield result
-    finally:
-        os.close(result)
 
 
 @contextmanager
@@ -138,7 +147,11 @@ def failing_as(path: str | Path, verb: str) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        raise Permission(f"{path} cannot be {verb}: {error.strerror}") from None
+        raise cannot_be(path, verb, error) from None
+
+
+def cannot_be(path: str | Path, verb: str, error: OSError) -> Permission:
+    return Permission(f"{path} cannot be {verb}: {error.strerror}")
 
 
 def user_name(uid: int) -> str:

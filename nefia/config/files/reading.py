@@ -22,6 +22,7 @@ from nefia.config.files.data import JOURNALS, DataRules, data_in
 from nefia.config.files.named import with_named_files
 from nefia.config.files.places import (
     READING,
+    cannot_be,
     failing_as,
     group_name,
     is_hidden,
@@ -147,7 +148,8 @@ def narrowed(sets: Sequence[FileSet]) -> tuple[FileSet, ...]:
         with failing_as(path, "read"):
             here = list(future_directories_above(real))
         copies[path] = as_copied(each.entries[path], each.above(path), here)
-        installed.update(directories_within(each, path, real))
+        if any(real in other.parents for other, _, _ in tops):
+            installed.update(directories_within(each, path, real))
         installed[real] = copies[path]
     return tuple(
         replace(each, entries={path: copies.get(path, it) for path, it in each.entries.items()})
@@ -241,15 +243,21 @@ class Reader:
         top = str(Path(path))
         with suppress(FileNotFoundError), opened(real.parent) as parent:
             os.lstat(real.name, dir_fd=parent)
-            found = self._walk(parent, str(real), 0)
-            return {rebased(each, str(real), top): entry for each, entry in found}
+            found: dict[str, Entry] = {}
+            self._walk(parent, str(real), 0, found)
+            if top == str(real):
+                return found
+            return {rebased(each, str(real), top): entry for each, entry in found.items()}
         return {}
 
     def parent(self, path: Path) -> Entry:
         return self._entry(path.stat(), b"", path)
 
-    def _walk(self, parent: int, real: str, depth: int) -> Iterator[tuple[str, Entry]]:
-        """The paths are strings here, since pathlib would take longer than the disk."""
+    def _walk(self, parent: int, real: str, depth: int, entries: dict[str, Entry]) -> None:
+        """Add `real` and all below it to the `entries`.
+
+        This runs for each of 20,000 files, so it does without pathlib and context managers.
+        """
         name = real.rpartition("/")[2]
         if depth and real in self._left_out:
             return
@@ -260,25 +268,33 @@ class Reader:
         self._entries_left -= 1
         if self._entries_left < 0 or depth > MAX_DEPTH:
             raise _too_large(real, f"{MAX_ENTRIES:,} entries or {MAX_DEPTH} levels")
-        with failing_as(real, "read"):
+        try:
             found = os.lstat(name, dir_fd=parent)
             if stat.S_ISLNK(found.st_mode):
-                yield real, self._entry(found, os.readlink(os.fsencode(name), dir_fd=parent))
-            elif not stat.S_ISDIR(found.st_mode):
-                try:
-                    _require_ordinary(real, found)  # Opening a device can have effects.
-                    yield real, self._file(parent, real, found)
-                except (InvalidConfiguration, Permission) as error:
-                    if not self._is_lenient:
-                        raise
-                    yield real, self._entry(found, error.message.encode())
+                entries[real] = self._entry(found, os.readlink(os.fsencode(name), dir_fd=parent))
+            elif stat.S_ISDIR(found.st_mode):
+                self._directory(parent, real, depth, entries)
             else:
-                with opened(name, parent) as directory:
-                    yield real, self._entry(os.fstat(directory), b"", directory)
-                    for inner in sorted(os.listdir(directory)):
-                        # A unit's start gate is written by each node for itself.
-                        if inner not in (DROP_IN_NAME, BYTECODE) and not is_hidden(inner):
-                            yield from self._walk(directory, f"{real}/{inner}", depth + 1)
+                entries[real] = self._file_or_cause(parent, real, found)
+        except OSError as error:
+            raise cannot_be(real, "read", error) from None
+
+    def _directory(self, parent: int, real: str, depth: int, entries: dict[str, Entry]) -> None:
+        with opened(real.rpartition("/")[2], parent) as directory:
+            entries[real] = self._entry(os.fstat(directory), b"", directory)
+            for inner in sorted(os.listdir(directory)):
+                # A unit's start gate is written by each node for itself.
+                if inner not in (DROP_IN_NAME, BYTECODE) and not is_hidden(inner):
+                    self._walk(directory, f"{real}/{inner}", depth + 1, entries)
+
+    def _file_or_cause(self, parent: int, real: str, found: os.stat_result) -> Entry:
+        try:
+            _require_ordinary(real, found)  # Opening a device can have effects.
+            return self._file(parent, real, found)
+        except (InvalidConfiguration, Permission) as error:
+            if not self._is_lenient:
+                raise
+            return self._entry(found, error.message.encode())
 
     def _file(self, parent: int, real: str, found: os.stat_result) -> Entry:
         if found.st_size > self._bytes_left:
@@ -296,18 +312,20 @@ class Reader:
 
     def _read(self, parent: int, real: str, *, is_held: bool) -> Entry:
         descriptor = os.open(real.rpartition("/")[2], READING, dir_fd=parent)
-        with open(descriptor, "rb", buffering=0) as file:
+        try:
             found = os.fstat(descriptor)
             _require_ordinary(real, found)
             # `read` allocates all that it is asked for, and few files are larger than they say.
-            pieces = read_pieces(file, self._bytes_left + 1, max(found.st_size, PAGE_BYTES))
+            pieces = read_pieces(descriptor, self._bytes_left + 1, max(found.st_size, PAGE_BYTES))
             content = b"".join(pieces) if is_held else OnDisk.of(pieces, real)
             return self._entry(found, content, descriptor)
+        finally:
+            os.close(descriptor)
 
     def _entry(
         self, found: os.stat_result, content: Content, file: Path | int | None = None
     ) -> Entry:
-        mode = found.st_mode if file is None else acl.mode_of(file)
+        mode = found.st_mode if file is None else acl.narrowed(found.st_mode, file)
         owners = self._user(found.st_uid), self._group(found.st_gid)
         if stat.S_ISDIR(found.st_mode):
             return Entry("directory", content, mode & MODES["directory"], *owners)

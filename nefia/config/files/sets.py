@@ -35,7 +35,7 @@ BYTECODE = "__pycache__"
 not copied, compared or deleted."""
 
 
-class Entry(msgspec.Struct, frozen=True):
+class Entry(msgspec.Struct, frozen=True, gc=False):
     """A file, a directory without its content, or a symlink, which is never followed."""
 
     kind: Literal["file", "directory", "link"]
@@ -108,7 +108,7 @@ class FileSet(msgspec.Struct, frozen=True):
             return Path(self.parents[path].target)
         return Path(path)
 
-    def public_entries(self) -> set[str]:
+    def public_entries(self, among: Iterable[str] | None = None) -> set[str]:
         """Return the entries that every user may read, and whose directories all may search.
 
         A parent that is above none of `paths` is above the target of some symlink. An entry may
@@ -126,15 +126,18 @@ class FileSet(msgspec.Struct, frozen=True):
             above = os.path.dirname(directory)
             return above == directory or is_open(above)
 
-        readable = (path for path, entry in self.entries.items() if entry.mode & stat.S_IROTH)
+        paths = self.entries if among is None else among
+        readable = (path for path in paths if self.entries[path].mode & stat.S_IROTH)
         return {path for path in readable if is_open(os.path.dirname(path))}
 
     def without_bytecode(self) -> FileSet:
         """Return the set without the `BYTECODE` that nefia 0.8.0 and earlier have copied."""
+        below = tuple(f"{top}/" for top in self.paths)
         entries = {
             name: entry
             for name, entry in self.entries.items()
-            if any(is_copied_with(top, name) for top in self.paths)
+            if (name.startswith(below) and BYTECODE not in name)  # This is only a quicker test.
+            or any(is_copied_with(top, name) for top in self.paths)
         }
         return replace(self, entries=entries)
 
@@ -157,6 +160,8 @@ class FileSet(msgspec.Struct, frozen=True):
 
     def moved(self, old: str | Path, new: str | Path) -> FileSet:
         """Return the set for a node whose configuration directory is `new` instead of `old`."""
+        if Path(old) == Path(new):
+            return self
         return replace(
             self,
             paths=tuple(_moved(path, old, new) for path in self.paths),
@@ -185,6 +190,13 @@ class FileSet(msgspec.Struct, frozen=True):
             if new_path != path:
                 parents[new_path] = Entry.link_to(self._origin(path))
         return parents
+
+
+def entries_of(sets: Iterable[FileSet]) -> dict[str, Entry]:
+    found: dict[str, Entry] = {}
+    for each in sets:
+        found |= each.entries
+    return found
 
 
 def contents_of(sets: Iterable[FileSet]) -> dict[str, Content]:

@@ -20,10 +20,13 @@ KEPT_SECONDS = 900
 """How long a result is trusted at most. It also depends on the names of users and groups, which
 may come from elsewhere than `ACCOUNTS`."""
 ACCOUNTS = ("/etc/passwd", "/etc/group")
+VERIFIED_SECONDS = 60
+"""A disk that corrupts a file sets no ctime, so a verification is soon repeated."""
 MAX_REMEMBERED = 256
 
 _described: dict[str, tuple[tuple[int, ...], Entry]] = {}
 """The last description of each file that is not held in memory, after its stamp, by real path."""
+_verified: set[Hashable] = set()
 
 
 def described_once(real: str, found: os.stat_result, describe: Callable[[], Entry]) -> Entry:
@@ -41,6 +44,27 @@ def described_once(real: str, found: os.stat_result, describe: Callable[[], Entr
             _described.clear()
         _described[real] = stamp, entry
     return entry
+
+
+def is_verified(path: Path) -> bool:
+    """Return whether the file is unchanged since a recent `note_verified`."""
+    return _stamp_of_file(path) in _verified
+
+
+def note_verified(path: Path) -> None:
+    if len(_verified) >= MAX_REMEMBERED:
+        _verified.clear()
+    if stamp := _stamp_of_file(path):
+        _verified.add(stamp)
+
+
+def _stamp_of_file(path: Path) -> tuple[Hashable, ...] | None:
+    try:
+        found = path.stat()
+    except OSError:
+        return None
+    period = time.clock_gettime(time.CLOCK_REALTIME) // VERIFIED_SECONDS
+    return path, found.st_dev, found.st_ino, found.st_ctime_ns, found.st_size, period
 
 
 def remembered[T](paths: Iterable[str], read: Callable[..., T], *arguments: Hashable) -> T:

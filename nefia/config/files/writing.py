@@ -77,9 +77,7 @@ def install(config: Config, sets: Sequence[FileSet], absent: Collection[str] = (
 def apply(config: Config, sets: Sequence[FileSet], changes: Sequence[Change]) -> list[str]:
     """Like `install`, with the `changes` that `check` has returned for these sets."""
     directories = {Path(change.path).parent for change in changes}
-    if config.cluster.may_lead:
-        directories |= _directories_of(sets)
-    _tidy(directories)
+    _tidy(directories | _directories_of(sets) if config.cluster.may_lead else directories)
     replacements = [change for change in changes if not change.keeps_content]
     count = sum(change.new.count() if change.new else 1 for change in replacements)
     syncs = count <= MAX_SYNCED_SINGLY

@@ -10,6 +10,7 @@ import shutil
 import struct
 import tempfile
 import time
+from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -18,9 +19,10 @@ from typing import NamedTuple
 from nefia.base.atomic_files import sync_directory
 from nefia.base.errors import Permission
 from nefia.base.text import format_size
-from nefia.config.files.body import Body
-from nefia.config.files.contents import PIECE_BYTES
+from nefia.config.files.body import Body, Shared
+from nefia.config.files.contents import PIECE_BYTES, read_pieces
 from nefia.config.files.places import failing_as
+from nefia.config.files.stamps import is_verified, note_verified
 from nefia.config.push import BUNDLE, DIRECTORY
 
 FORMAT_WITH_BODY = 3
@@ -63,7 +65,13 @@ class Bodies:
         return self._directory / (name.hex() + BODY)
 
     def has(self, body: Body) -> bool:
-        return body.is_at(self.path_of(body.name))
+        """A push asks ten times. An installation still verifies each content that it takes."""
+        path = self.path_of(body.name)
+        if is_verified(path):
+            return True
+        if is_whole := body.is_at(path):
+            note_verified(path)
+        return is_whole
 
     def piece(self, name: bytes, offset: int) -> bytes | None:
         with suppress(OSError, ValueError), self.path_of(name).open("rb") as file:
@@ -78,7 +86,7 @@ class Bodies:
         with removing(self.begin(body)) as unfinished:
             for piece in body.pieces():
                 self.extend(unfinished, piece)
-            self.finish(unfinished, body)
+            self._name(unfinished, body)  # `pieces` has verified each content.
 
     def begin(self, body: Body) -> Path:
         """Return a new file for `extend` and `finish`."""
@@ -96,7 +104,7 @@ class Bodies:
             os.close(descriptor)
         return Path(name)
 
-    def extend(self, unfinished: Path, piece: bytes) -> None:
+    def extend(self, unfinished: Path, piece: bytes | bytearray) -> None:
         """Each piece is synced by itself, so that the Raft log never waits for a large sync."""
         with failing_as(self._directory, "written"), unfinished.open("r+b") as file:
             file.seek(0, os.SEEK_END)
@@ -104,13 +112,39 @@ class Bodies:
             file.flush()
             os.fdatasync(file.fileno())
 
+    def extend_from(self, unfinished: Path, other: Body, shared: deque[Shared]) -> int:
+        """Copy from a stored body for as long as that has what comes next. Return the new size.
+
+        The stretches that are done with are taken from `shared`.
+        """
+        with failing_as(self._directory, "written"):
+            size = unfinished.stat().st_size
+            waiting = bytearray()
+            with self.path_of(other.name).open("rb", buffering=0) as file:
+                while shared and shared[0].start <= size:
+                    stretch = shared.popleft()
+                    file.seek(stretch.start_in_other + size - stretch.start)
+                    for piece in read_pieces(file.fileno(), stretch.end - size):
+                        size += len(piece)
+                        waiting += piece
+                        if len(waiting) >= PIECE_BYTES:
+                            self.extend(unfinished, waiting)
+                            waiting.clear()
+        if waiting:
+            self.extend(unfinished, waiting)
+        return size
+
     def finish(self, unfinished: Path, body: Body) -> None:
         if not body.is_at(unfinished):
             raise Permission("its files are not those that the operator has signed")
+        self._name(unfinished, body)
+
+    def _name(self, unfinished: Path, body: Body) -> None:
         with failing_as(self._directory, "written"):
             unfinished.rename(self.path_of(body.name))
             sync_directory(self._directory)
             sync_directory(self._directory.parent)  # The directory itself may be new.
+        note_verified(self.path_of(body.name))
 
     def sweep(self) -> None:
         """Delete the bodies that no stored bundle names, except for the newest.

@@ -18,15 +18,15 @@ import re
 import shlex
 import stat
 import sys
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from nefia.base.encodings import decode_text
 from nefia.base.errors import NefiaError
 from nefia.base.text import format_size, printable
-from nefia.config.files.contents import PRIVATE_KEY, Content
-from nefia.config.files.sets import FileSet, is_within
+from nefia.config.files.contents import Content, holds_private_key, mentions_private_key
+from nefia.config.files.sets import Entry, FileSet, entries_of, is_within
 from nefia.config.parsing.services_block import same
 from nefia.config.parsing.spelling import Spelled
 from nefia.config.push.plan import PushPlan
@@ -115,8 +115,10 @@ def hidden_differences(old: PushPlan, new: PushPlan) -> list[str]:
         hidden = (_SECRET_KEYS.search(key) for key in was | now if was.get(key) != now.get(key))
         found += [f"{match[2]} of {section.get('name')}" for match in hidden if match]
     secret_paths = _secret_files(old, new)
-    before = _all_sides(old, secret_paths)
-    after = _all_sides(new, secret_paths)
+    paths = [*map(str, old.files | new.files)]
+    paths += _differing(entries_of(old.file_sets), entries_of(new.file_sets))
+    before = _all_sides(old, paths, secret_paths)
+    after = _all_sides(new, paths, secret_paths)
     compose_files = _compose_files(old)
     for path in before | after:
         sides = [each[path] for each in (before, after) if path in each]
@@ -140,8 +142,10 @@ def _compose_files(plan: PushPlan) -> set[str]:
     return {each.followed(path) for each in plan.file_sets for path in paths}
 
 
-def _all_sides(plan: PushPlan, secret_paths: Container[str]) -> dict[str, _Side]:
-    sides = _entries(plan.file_sets, secret_paths)
+def _all_sides(
+    plan: PushPlan, paths: Sequence[str], secret_paths: Container[str]
+) -> dict[str, _Side]:
+    sides = _sides(plan.file_sets, paths, secret_paths, holds_private_key)
     for path, file in plan.files.items():
         side = _of_file(file, is_tunnel=False)
         sides[str(path)] = side._replace(is_secret=side.is_secret or str(path) in secret_paths)
@@ -249,20 +253,34 @@ class _Side(NamedTuple):
 def _of_file(file: File, is_tunnel: bool) -> _Side:
     """A file that not everybody may read is secret. In a tunnel's file, only the keys are."""
     access = f"mode {file.mode:04o}" + (f", group {file.group}" if file.group else "")
-    is_public = bool(file.mode & stat.S_IROTH) and PRIVATE_KEY not in file.content
+    is_public = bool(file.mode & stat.S_IROTH) and not mentions_private_key(file.content)
     return _Side("file", file.content, access, not (is_public or is_tunnel))
 
 
-def _entries(sets: Sequence[FileSet], secret_paths: Container[str]) -> dict[str, _Side]:
+def _differing(old: dict[str, Entry], new: dict[str, Entry]) -> list[str]:
+    """Most of an application stays as it was, so all else looks only at these paths."""
+    changed = [path for path, entry in new.items() if old.get(path) != entry]
+    return changed + [path for path in old if path not in new]
+
+
+def _sides(
+    sets: Iterable[FileSet],
+    paths: Sequence[str],
+    secret_paths: Container[str],
+    has_key: Callable[[Content], bool],
+) -> dict[str, _Side]:
+    """Return what the sets have at these paths."""
     found = {}
     for each in sets:
-        public = each.public_entries()
-        for path, entry in each.entries.items():
+        own = [path for path in paths if path in each.entries]
+        public = each.public_entries(own)
+        for path in own:
+            entry = each.entries[path]
             found[path] = _Side(
                 entry.kind,
                 entry.content,
                 f"mode {entry.mode:04o}, owner {entry.user}:{entry.group}",
-                path in secret_paths or path not in public or PRIVATE_KEY in entry.content,
+                path in secret_paths or path not in public or has_key(entry.content),
             )
     return found
 
@@ -270,26 +288,27 @@ def _entries(sets: Sequence[FileSet], secret_paths: Container[str]) -> dict[str,
 def _sets(
     before: Sequence[FileSet], after: Sequence[FileSet], secret_paths: Container[str], reveal: bool
 ) -> Iterator[str]:
-    old = _entries(before, secret_paths)
-    new = _entries(after, secret_paths)
+    old_entries = entries_of(before)
+    new_entries = entries_of(after)
+    paths = _differing(old_entries, new_entries)
+    old = _sides(before, paths, secret_paths, mentions_private_key)
+    new = _sides(after, paths, secret_paths, mentions_private_key)
     tops = [top for each in after for top in each.paths]
-    arriving = {top for top in tops if top not in old and not reveal}
+    arriving = {top for top in tops if top not in old_entries and not reveal}
     shown_lines = 0
     for path, side in new.items():
         was = old.get(path)
         if was is None and (above := {top for top in arriving if is_within(path, top)}):
             # A whole program has no earlier version to be compared with.
             if above == {path}:
-                yield _arrival(path, new)
+                yield _arrival(path, new_entries)
             continue
-        # Secrecy also depends on the directories above, which a push leaves as they are.
-        if was is None or was._replace(is_secret=side.is_secret) != side:
-            if reveal or shown_lines <= MAX_LINES:
-                lines = [*_file(path, was, side, reveal)]
-                shown_lines += len(lines)
-                yield from lines
-            else:  # It is only counted, so its content is not read.
-                yield _heading(path, was, side, reveal)
+        if reveal or shown_lines <= MAX_LINES:
+            lines = [*_file(path, was, side, reveal)]
+            shown_lines += len(lines)
+            yield from lines
+        else:  # It is only counted, so its content is not read.
+            yield _heading(path, was, side, reveal)
     for each in after:
         # A file set has its own copy of `validate`, `env` and the account. In a kept version, that
         # copy may differ from the service's settings, so it is shown separately.
@@ -299,15 +318,15 @@ def _sets(
             command = variables + (words if reveal else _redacted(words))
             yield f"files of {each.service}: validated as {each.user or 'root'} by {command}"
     for path, side in old.items():
-        if path not in new and any(str(above) in new for above in Path(path).parents):
+        if path not in new and any(str(above) in new_entries for above in Path(path).parents):
             yield f"{side.kind} {path}: removed"
 
 
-def _arrival(top: str, entries: dict[str, _Side]) -> str:
-    sides = [side for path, side in entries.items() if is_within(path, top)]
-    size = format_size(sum(len(side.content) for side in sides))
-    files = sum(side.kind != "directory" for side in sides)
-    count = f"{files} {'file' if files == 1 else 'files'}, " if len(sides) > 1 else ""
+def _arrival(top: str, entries: dict[str, Entry]) -> str:
+    within = [entry for path, entry in entries.items() if is_within(path, top)]
+    size = format_size(sum(len(entry.content) for entry in within))
+    files = sum(entry.kind != "directory" for entry in within)
+    count = f"{files} {'file' if files == 1 else 'files'}, " if len(within) > 1 else ""
     return f"{entries[top].kind} {top}: added ({count}{size})"
 
 

@@ -26,7 +26,7 @@ from nefia.config.environment import with_env_file
 from nefia.config.files import reading
 from nefia.config.files.data import DataRules, data_in
 from nefia.config.files.named import with_named_files
-from nefia.config.files.sets import FileSet
+from nefia.config.files.sets import FileSet, entries_of
 from nefia.config.kinds import problems
 from nefia.config.loader import load
 from nefia.config.parsing.services_block import services_block, services_in, with_services_of
@@ -224,8 +224,7 @@ class PushPlan:
                 copy_of(path).write_bytes(file.content)
                 copy_of(path).chmod(file.mode)
             loaded = self._with_env_files(_load(config, copy_of(draft)))
-            entries = [path for each in self.file_sets for path in each.entries]
-            arriving = {it for it in (*map(str, self.files), *entries) if not os.path.exists(it)}
+            arriving = _Arriving({*map(str, self.files), *entries_of(self.file_sets)})
             missing = [each.replace(str(trial), "") for each in lacking(loaded, arriving)]
             return loaded, missing, missing_links(config.node_id, loaded.services)
         except InvalidConfiguration as error:
@@ -290,6 +289,16 @@ class PushPlan:
         listed = {os.path.normpath(str(path)) for path in section.get("files") or ()}
         sets = (each for each in self.file_sets if each.service == str(section["name"]))
         return [path for each in sets for path in each.paths if path not in listed]
+
+
+@frozen
+class _Arriving:
+    """The paths that a plan brings, and that this machine lacks. Few of them are asked for."""
+
+    brought: Container[object]
+
+    def __contains__(self, path: object) -> bool:
+        return path in self.brought and not os.path.exists(str(path))
 
 
 def lacking(config: Config, arriving: Container[str] = ()) -> list[str]:

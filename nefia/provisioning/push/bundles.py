@@ -5,6 +5,7 @@ The operator has signed its digest, so it can be fetched from any member. It may
 no witness gets it.
 """
 
+from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
@@ -134,15 +135,35 @@ class Bundles:
                 return
             unfinished = await self._in_thread(bodies.begin, body)
             try:
-                for offset in range(0, body.size, CHUNK_BYTES):
-                    request = FetchBody(body.name, offset)
-                    answer = await messages.ask(self._node(), peer, request, FETCH_SECONDS)
-                    await self._in_thread(bodies.extend, unfinished, answer.data)
+                await self._fill(unfinished, body, peer)
                 await self._in_thread(bodies.finish, unfinished, body)
             except NefiaError:  # After a cancellation, `Bodies.sweep` deletes it.
                 with suppress(NefiaError):
                     await self._in_thread(unfinished.unlink)
                 raise
+
+    async def _fill(self, unfinished: Path, body: Body, peer: str) -> None:
+        """Write a body. What the installed version has too is copied here, and not fetched."""
+        bodies = self.store.bodies
+        installed = await self._in_thread(self._installed_body)
+        shared = deque(await self._in_thread(body.shared_with, installed) if installed else ())
+        size = 0
+        while size < body.size:
+            if installed and shared and shared[0].start <= size:
+                size = await self._in_thread(bodies.extend_from, unfinished, installed, shared)
+                continue
+            request = FetchBody(body.name, size)
+            piece = (await messages.ask(self._node(), peer, request, FETCH_SECONDS)).data
+            if len(piece) < min(CHUNK_BYTES, body.size - size):
+                raise NotFound("it has only a part of them")
+            await self._in_thread(bodies.extend, unfinished, piece)
+            size += len(piece)
+
+    def _installed_body(self) -> Body | None:
+        """Return the body of the installed version, if that has one, and it is whole."""
+        data = self.stored(self.store.installed())
+        body = Bundle.decode(data).body() if data else None
+        return body if body and self.store.bodies.has(body) else None
 
     async def _lacking_body(self, data: bytes) -> Body | None:
         def lacking() -> Body | None:
