@@ -191,7 +191,8 @@ class Deployments(Cluster):
 
 @asynccontextmanager
 async def deployments(**services):
-    """Yield a cluster whose good version 1 has `dns` and `web`, with these further keys."""
+    """Yield a cluster whose good version 1 has `dns`, `web` and any other of the `services`,
+    each with these further keys."""
     directory = Path(tempfile.mkdtemp(prefix="nefia-"))  # A socket's path must be short.
     try:
         with simulated_machine() as network, pytest.MonkeyPatch.context() as patch:
@@ -205,7 +206,7 @@ async def deployments(**services):
                 for member in others:
                     await first.ask("add_peer", id=member.id, addr=member.address)
                 await soon(lambda: all(map(site._knows_all_keys, site.members)))
-                for name in ("dns", "web"):
+                for name in dict.fromkeys(["dns", "web", *services]):
                     site.edit(first, name, "good 1", **services.get(name, {}))
                 pushed = await site.config(first, "push", "--yes")
                 assert pushed.exit_code == 0, pushed.output

@@ -2,7 +2,7 @@
 
 The cluster ends on a good version, or on a failed one with its fault. A command that exits with 0
 has a version that serves. No migration runs for a rollback, or again after its success was
-committed.
+committed. A service that needs no broken one runs.
 """
 
 import os
@@ -21,10 +21,13 @@ pytestmark = [
     pytest.mark.simulated,
     pytest.mark.skipif(os.geteuid() != 0, reason="only root may push"),
     pytest.mark.release,
+    pytest.mark.timeout(900),  # A seed takes about a minute of CPU.
 ]
 SEEDS = range(6)
 COMMANDS = 8
 NAMES = ("dns", "web")
+NEEDS = {"dns": ["dns"], "web": ["dns", "web"], "mail": ["mail"]}
+"""`web` needs `dns`, since that migrates. `mail` comes last, and never changes."""
 SETTLE_SECONDS = 600
 
 
@@ -45,7 +48,7 @@ async def disturb(site, random, is_over):
 
 
 def scripts_on(member):
-    files = {name: member.directory / f"{name}.sh" for name in NAMES}
+    files = {name: member.directory / f"{name}.sh" for name in NEEDS}
     return {name: path.read_text().removeprefix(SHEBANG) for name, path in files.items()}
 
 
@@ -92,10 +95,21 @@ def is_settled(site):
     return not any(each.open for each in tables) and versions == {tables[0].current.version}
 
 
+async def check_independence(site):
+    """Wait until each service runs that needs no broken one, by the files of the leader."""
+    for _ in range(SETTLE_SECONDS):
+        scripts = scripts_on(await site.leader())
+        broken = {name for name, script in scripts.items() if is_bad(script)}
+        if site.serving().keys() >= {name for name, it in NEEDS.items() if broken.isdisjoint(it)}:
+            return
+        await trio.sleep(1)
+    raise AssertionError(f"of {scripts}, only {site.serving()} run")
+
+
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_the_cluster_ends_on_a_good_version_or_with_a_fault(seed):
     random = Random(seed)
-    async with deployments(dns=MIGRATES, web=MIGRATES) as site:
+    async with deployments(dns=MIGRATES, web=MIGRATES, mail={"requires": []}) as site:
         site.on_migration = partial(check_migration, site)
         is_over = trio.Event()
         async with trio.open_nursery() as nursery:
@@ -116,11 +130,18 @@ async def test_the_cluster_ends_on_a_good_version_or_with_a_fault(seed):
         trials = leader.node.machine.trials
         if trials.current.state == "failed":
             assert all("version_failed" in site.codes(each) for each in site.members)
-            return
-        assert trials.current.state == "good"
-        assert "version_failed" not in site.codes(leader)
-        # A refused push leaves its edits on one server, so the version is read from its bundle.
-        scripts = site.scripts_of(leader, trials.current.version)
-        assert not any(is_bad(scripts[name]) for name in trials.current.services)
-        if scripts == scripts_on(leader) and not any(map(is_bad, scripts.values())):
-            assert site.serving().keys() == {*NAMES}
+        else:
+            assert trials.current.state == "good"
+            assert "version_failed" not in site.codes(leader)
+            # A refused push leaves its edits on one server, so the version is read from its bundle.
+            scripts = site.scripts_of(leader, trials.current.version)
+            assert not any(is_bad(scripts[name]) for name in trials.current.services)
+        await check_independence(site)
+
+        # Few schedules end on a failed version, so each gets one, and a failover in it.
+        script = f"{random.choice([*BAD, 'unmigratable'])} last"
+        failed = await site.deploy(leader, script, "--no-revert", name=random.choice(NAMES))
+        assert failed.exit_code == 1, failed.output
+        await (await site.leader()).kill()
+        await trio.sleep(30)
+        await check_independence(site)
