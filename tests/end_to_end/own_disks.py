@@ -24,31 +24,24 @@ from tests.waiting import at_leisure, until
 _HOLD = 'mount --bind "$1" "$2" && echo ready && exec cat'
 
 
-class DaemonWithDisk(Daemon):
+class OwnDisk(Daemon):
     """`disk` has its files, and its own processes see them at `seen`."""
 
-    def __init__(self, directory: Path, node_id: str) -> None:
-        [port] = free_ports(1)
-        self.disk = directory / node_id
-        self.seen = directory / "disk"
-        super().__init__(self.disk, node_id, f"127.0.0.1:{port}")
-        self.config.unlink()
-        self.config = self.disk / "nefia/nefia.yaml"
-        self.seen.mkdir(exist_ok=True)
-        self.disk.chmod(0o755)
-        holding = ["unshare", "--mount", "sh", "-c", _HOLD, "sh", str(self.disk), str(self.seen)]
-        self.namespace = subprocess.Popen(holding, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-        """It ends when its input is closed."""
-        assert self.namespace.stdout is not None
-        assert self.namespace.stdout.readline()
+    disk: Path
+    seen: Path
+    raft = PATIENT
+    """The timeouts of a cluster that it founds."""
+
+    def entrance(self) -> list[str]:
+        """Return what goes before a command that is to see its disk."""
+        raise NotImplementedError
 
     def argv(self, *arguments: str) -> list[str]:
-        own = ["nsenter", f"--target={self.namespace.pid}", "--net", "--mount"]
         today = [sys.executable, "-m", "nefia"]
         places = ["--config", f"{self.seen}/nefia/nefia.yaml"]
         places += ["--state-dir", f"{self.seen}/{self.node_id}"]
         return [
-            *own,
+            *self.entrance(),
             *(program_of(self.release, "nefia") if self.release else today),
             *places,
             *arguments,
@@ -76,14 +69,14 @@ class DaemonWithDisk(Daemon):
 
     def found(self, services: list[dict[str, Any]]) -> None:
         """Make this machine the first node of a cluster with TLS."""
-        own = {"enabled": True, "node_id": self.node_id, "raft": PATIENT}
+        own = {"enabled": True, "node_id": self.node_id, "raft": self.raft}
         own |= {"bind_addr": self.address, "advertise_addr": self.address}
         self.write("nefia/nefia.yaml", json.dumps({"cluster": own, "services": services}))
         self.ok("cluster", "init", "--tls")
         self.start()
         until(lambda: (self.ask("status") or {}).get("is_leader"), f"{self.node_id} leads")
 
-    def join(self, inviter: DaemonWithDisk, *options: str) -> str:
+    def join(self, inviter: OwnDisk, *options: str) -> str:
         """Join and start, and return what the command has printed."""
         invited = inviter.cli("cluster", "invite", self.node_id, *options)
         assert invited.returncode == 0, invited.stderr
@@ -91,6 +84,28 @@ class DaemonWithDisk(Daemon):
         self.start()
         until(lambda: votes(self), f"{self.node_id} votes")
         return said
+
+
+class DaemonWithDisk(OwnDisk):
+    """It listens on loopback."""
+
+    def __init__(self, directory: Path, node_id: str) -> None:
+        [port] = free_ports(1)
+        self.disk = directory / node_id
+        self.seen = directory / "disk"
+        super().__init__(self.disk, node_id, f"127.0.0.1:{port}")
+        self.config.unlink()
+        self.config = self.disk / "nefia/nefia.yaml"
+        self.seen.mkdir(exist_ok=True)
+        self.disk.chmod(0o755)
+        holding = ["unshare", "--mount", "sh", "-c", _HOLD, "sh", str(self.disk), str(self.seen)]
+        self.namespace = subprocess.Popen(holding, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        """It ends when its input is closed."""
+        assert self.namespace.stdout is not None
+        assert self.namespace.stdout.readline()
+
+    def entrance(self) -> list[str]:
+        return ["nsenter", f"--target={self.namespace.pid}", "--net", "--mount"]
 
 
 @contextmanager

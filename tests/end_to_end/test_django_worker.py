@@ -10,11 +10,9 @@ from pathlib import Path
 import pytest
 
 from tests.client.queue_daemon import QueueDaemon
+from tests.end_to_end.postgres import AS_POSTGRES, PROGRAMS
 from tests.manual.pages import program
 from tests.waiting import until
-
-PROGRAMS = max(Path("/usr/lib/postgresql").glob("*/bin"), default=None)
-AS_POSTGRES = ("setpriv", "--reuid=postgres", "--regid=postgres", "--init-groups")
 
 pytestmark = [
     pytest.mark.end_to_end,

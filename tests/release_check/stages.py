@@ -11,6 +11,7 @@ from tests.release_check.needs import (
     LEMONLDAP,
     MICROMAMBA,
     NETWORK,
+    NODE,
     OIDC_PROVIDER,
     SPIN,
     SUITE,
@@ -157,6 +158,15 @@ DAEMONS = (
             debian("gunicorn"),
             library("python3-celery"),
         ),
+    ),
+    trial("deployments-random", "deployments/test_random.py", NETWORK, sample="0"),
+    *(
+        trial(
+            f"deployments-{name}",
+            f"deployments/test_ci.py -k {name}",
+            (*NETWORK, NODE, debian("npm"), library("postgresql")),
+        )
+        for name in ("django", "express")
     ),
     trial("kv", "test_kv.py test_kv_slots.py", NETWORK + HISTORY),
     trial("tunnels", "test_tunnel_peers.py", NETWORK),

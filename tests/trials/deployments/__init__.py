@@ -1,0 +1,1 @@
+"""Scripts deploy good and bad versions with `nefia config push --file`."""
