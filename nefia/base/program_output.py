@@ -10,7 +10,8 @@ MAX_OUTPUT_BYTES = 4096
 """How much of the end of a command's output is kept."""
 MAX_CAUSE_CHARACTERS = 400
 SEARCHED_LINES = 20
-"""An error that is followed by more lines than this did not end the program."""
+"""An error that is followed by more lines than this, besides indented ones, did not end the
+program."""
 MAX_ERROR_LINES = 3
 """The most consecutive error lines that are shown. The first is usually the most specific."""
 
@@ -31,7 +32,10 @@ def cause_of_failure(output: str | bytes | bytearray) -> str:
     It ends with the program's last line, since that may be a cause that does not look like one.
     """
     text = output if isinstance(output, str) else output.decode(errors="replace")
-    lines = [line for line in text.splitlines() if line.strip()][-SEARCHED_LINES:]
+    lines = [line for line in text.splitlines() if line.strip()]
+    unindented = [number for number, line in enumerate(lines) if not line[0].isspace()]
+    if len(unindented) > SEARCHED_LINES:
+        lines = lines[unindented[-SEARCHED_LINES] :]
     messages = [number for number, line in enumerate(lines) if not _TRACE.match(line)]
     if not messages:
         return _shortened(lines[-1]) if lines else ""

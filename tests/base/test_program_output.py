@@ -28,6 +28,12 @@ CASES = {
         "KeyError: 'port'\n",
         "KeyError: 'port'",
     ),
+    "Node.js prints a long trace after the cause": (
+        "Error: Cannot find module 'pg'\nRequire stack:\n- /srv/shop/server.js\n"
+        + "    at require (node:internal/modules/helpers:332:16)\n" * 20
+        + "}\n\nNode.js v26.15.1\n",
+        "Error: Cannot find module 'pg'; Node.js v26.15.1",
+    ),
     "an old error": ("error: retrying\n" + BANNER, "loading module 199"),
     "bytes that are not UTF-8": (b"one\r\nerror: caf\xe9\r\n", "error: caf\ufffd"),
 }
