@@ -18,6 +18,8 @@ from nefia.client.calls import FIRST_POLL_SECONDS, MAX_POLL_SECONDS
 
 PAUSE_SECONDS_PER_TASK = 0.005
 """Keeps a large batch from taking much of the leader's time."""
+PAUSE_SHARE = 0.05
+"""The pause between two looks is this part of the wait so far, so a result is never much late."""
 MIN_ANSWER_SECONDS = 1.0
 """How long a read may take even if the timeout is nearly over."""
 
@@ -90,6 +92,7 @@ class _Follower:
 
     def __init__(self, setup: Setup, ids: Sequence[str], began: float) -> None:
         self._setup = setup
+        self._began = began
         self._deadline = began + (setup.timeout or math.inf)
         self._unfinished = dict.fromkeys(ids, 0)
         """For each task, the last attempt whose failure was shown."""
@@ -101,7 +104,6 @@ class _Follower:
 
     def finished(self) -> Iterator[Answer[OneTask]]:
         """Yield each task once it has finished. Every error says that the tasks were pushed."""
-        pause = FIRST_POLL_SECONDS
         try:
             while True:
                 yield from self._look()
@@ -113,8 +115,9 @@ class _Follower:
                     raise OutcomeUnknown(
                         "not every task has finished within --timeout", hint=self._how_to_go_on()
                     )
+                pause = PAUSE_SHARE * (time.monotonic() - self._began)
+                pause = min(max(pause, FIRST_POLL_SECONDS), MAX_POLL_SECONDS)
                 time.sleep(min(pause + PAUSE_SECONDS_PER_TASK * len(self._unfinished), remaining))
-                pause = min(2 * pause, MAX_POLL_SECONDS)
         except NefiaError as error:
             error.changed = True
             raise
