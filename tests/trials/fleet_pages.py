@@ -14,7 +14,8 @@ from tests.manual.pages import Block, blocks, commands
 
 PAGE = "docs/start/fleet.md"
 HOSTS = ("web-1", "web-2", "web-3")
-INSTALL = "apt-get install --yes --no-install-recommends openssh-client openssh-server"
+PACKAGES = "openssh-client openssh-server libpam-systemd"
+INSTALL = f"apt-get install --yes --no-install-recommends {PACKAGES}"
 PLANNED = (faults.switchover, faults.stop)
 CRASHES = (faults.kill, faults.power_loss)
 
