@@ -304,7 +304,7 @@ DEBIAN = (
     trial("guest", "test_good_guest.py", CONTAINERS + HISTORY, sample=RELEASES[-1]),
     trial("dns", "test_dns.py", DOCKER, sample="installed"),
     trial("fleet", "test_fleet.py", CONTAINERS),
-    trial("fleet-faults", "test_fleet_faults.py", (*NETWORK, *SSH, debian("busybox"))),
+    trial("hosts", "test_fleet_faults.py", (*NETWORK, *SSH, debian("busybox"))),
     trial("socket", "test_worker_socket.py", CONTAINERS),
     trial("schedule", "test_scheduled_jobs.py", CONTAINERS),
     trial("attempts", "test_attempts.py", CONTAINERS, sample="not docker"),
