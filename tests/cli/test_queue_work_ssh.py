@@ -330,6 +330,17 @@ def test_a_cancellation_that_comes_too_late_leaves_the_result(host):
     assert host.take_over().result() == RESULT
 
 
+def test_a_cancellation_spares_the_process_that_has_a_dead_commands_pid(host):
+    left_running(host)
+    host.reboot()
+    host.cancel()
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE, start_new_session=True) as other:
+        [pid_file] = host.store.glob("*/pid.*")
+        pid_file.rename(pid_file.with_suffix(f".{other.pid}"))
+        assert is_unknown(host.take_over().result())
+    assert other.returncode == 0
+
+
 def test_a_cancelled_command_that_was_never_sent_does_not_begin(host):
     never_sent(host)
     host.cancel()

@@ -226,7 +226,8 @@ _find_targets() {
 _collect() {
     if _in_stores _find "$1"; then
         _take_mark
-        [ -z "$2" ] || (_cancel 3>&- &)
+        # Once this shell waits on the pipe, a dead command would seem to run, with a stale pid.
+        if [ -n "$2" ] && _is_running; then (_cancel 3>&- &); fi
         (exec 8<>"$_run/live" <"$_run/live" 8>&-; exec cat)
         # A daemon keeps the output open, so the command's last lines may be on their way.
         [ -e "$_run/drained" ] || [ ! -e "$_run/begun" ] || sleep 1

@@ -22,6 +22,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Self
 
+from nefia.base.open_files import raise_limit
 from nefia.cli.queue import host_shell
 from nefia.cli.queue.host_shell import Reply, ReplyReader
 from nefia.cli.queue.ssh_command import Login, NoConnection, SshCommand
@@ -232,6 +233,7 @@ class Connections:
         self._is_closed = threading.Event()
 
     def __enter__(self) -> Self:
+        raise_limit()
         _delete_abandoned_directories()
         threading.Thread(target=self._sweep, name="nefia-connections", daemon=True).start()
         return self
