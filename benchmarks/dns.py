@@ -50,7 +50,7 @@ def move(hub: DnsHub, fault: str, *, has_dns: bool) -> tuple[float, float]:
     if has_dns:
         hub.switch_on()
     else:
-        hub.site.settle().call("tunnel_dns_off")
+        hub.site.settle().ok("tunnel", "dns", "off", "--yes")
     old = hub.site.settle()
     output = hub.site.directory / "pings"
     ping = hub.laptop.keep("ping", "-nD", "-i0.01", HUB_IN_TUNNEL, output=output)

@@ -164,10 +164,10 @@ or restarts.
 _EXIT_CODES = """\
 ## Losses
 
-A request that would destroy something for good is refused with `loss_not_accepted`. That error's
-`losses` has the `code`, `message` and `remedy` of each loss. To go on, repeat the request with
-those codes in `accept`. A command asks before it does so, or needs `--yes`. Below feature level 12,
-no loss is refused.
+A request that would destroy something, or cut somebody off, is refused with `loss_not_accepted`.
+That error's `losses` has the `code`, `message` and `remedy` of each loss. To go on, repeat the
+request with those codes in `accept`. A command asks before it does so, or needs `--yes`. Below
+feature level 12, only the command line and MCP refuse a loss.
 
 ## Error codes
 

@@ -219,7 +219,8 @@ class CancelTransfer(Change[Changed]):
 
 class Drain(Change[Changed]):
     """Keep the services off a member until `resume`, across failovers and restarts. A drained
-    member leads only while no other node can."""
+    member leads only while no other node can. From feature level 12 on, the answer comes once its
+    running jobs have ended, which may take the `stop_timeout` of its services."""
 
     action = "drain"
     is_slow = needs_cluster = True
@@ -317,14 +318,15 @@ class Restored(Struct):
 
 
 class SnapshotRestore(Change[Restored]):
-    """Apply one of the steps that `nefia snapshot restore` sends. The last step replaces the
-    state."""
+    """Apply one of the steps that `nefia snapshot restore` sends. The last step replaces the state.
+    The first must accept the loss `present_state`."""
 
     action = "snapshot_restore"
     step: str
     """An encoded command, in base64."""
     old_rights: bool = False
     """It is refused: a restore leaves the VPN's rights as they are."""
+    accept: Accept = ()
 
     def check(self) -> Self:
         if self.old_rights:

@@ -5,6 +5,9 @@ a script on the admin API would lose the key unasked, and MCP would need a secon
 handler names each loss by a code, and the request lists in `accept` the codes that it accepts. A
 *door*, such as the command line or MCP, shows the refusal, and repeats the request with its codes.
 
+A question of the kind "did you mean it?" guards no loss. `tunnel_log_erase` deletes just what it
+names, so only its command asks, in case of a slip of the hand.
+
 To guard an action, add a `LossCode`, give the request a field `accept: Accept = ()`, and call
 `Context.require_accepted` before anything changes. A command sends the request through
 `cli.confirmation.with_losses_confirmed`, and an MCP tool takes `accept`.
@@ -25,6 +28,15 @@ class LossCode(StrEnum):
     """The codes are public, and never change."""
 
     ONLY_CA_KEY = "only_ca_key"
+    PRESENT_STATE = "present_state"
+    ACCESS_RULES = "access_rules"
+    GROUPS_CUT_OFF = "groups_cut_off"
+    DEVICES_DNS = "devices_dns"
+    SERVER_NAMES = "server_names"
+    HUB_KEY = "hub_key"
+    INVITATIONS = "invitations"
+    PASSKEYS = "passkeys"
+    SEPARATE_PERSON = "separate_person"
 
 
 Accept: TypeAlias = Annotated[
@@ -37,10 +49,10 @@ Accept: TypeAlias = Annotated[
 
 
 class Loss(Struct, frozen=True):
-    """Something that a request destroys, and that cannot be undone."""
+    """Something that a request destroys or cuts off."""
 
     code: str
-    """The code to list in `accept`: `only_ca_key`."""
+    """The code to list in `accept`. Each action names its own."""
     message: str
     """What is lost. The wording may change."""
     remedy: str

@@ -1,26 +1,33 @@
-"""Has the operator confirm a loss. Offers, such as the questions of `nefia setup`, are no loss."""
+"""Has the operator confirm a change. Offers, such as those of `nefia setup`, do not come here.
+
+`with_losses_confirmed` is for a loss, which the daemon names (`api.losses`). `confirm` is for a
+request that does just what it says, for a plan that the command has shown, and for what the daemon
+cannot know or must not be trusted with. tests/cli/test_confirmation.py lists each use.
+"""
 
 import os
 from collections.abc import Callable
 
 import click
+from msgspec.structs import asdict, replace
 
+from nefia.api.action import Params
 from nefia.api.losses import losses_in, remedies
 from nefia.base.errors import Conflict, InvalidArgument, LossNotAccepted, NefiaError
 from nefia.cli.output import note
 
 
-def with_losses_confirmed[T](
-    send: Callable[[tuple[str, ...]], T], question: str, *, yes: bool
+def with_losses_confirmed[R: Params, T](
+    send: Callable[[R], T], request: R, question: str, *, yes: bool
 ) -> T:
     """Send a request, and repeat it if the operator accepts the losses that the daemon names.
 
-    `send` takes the request's `accept` (`api.losses`). Raises NefiaError.
+    `request` has a field `accept` (`api.losses`). Raises NefiaError.
     """
-    accepted: tuple[str, ...] = ()
+    accepted: tuple[str, ...] = asdict(request)["accept"]
     while True:
         try:
-            return send(accepted)
+            return send(replace(request, accept=accepted))
         except LossNotAccepted as refusal:
             losses = [loss for loss in losses_in(refusal) if loss.code not in accepted]
             if not losses:
@@ -30,8 +37,8 @@ def with_losses_confirmed[T](
                 raise
         if not yes:
             for loss in losses:
-                note(f"{loss.message}. To avoid that, {loss.remedy}.")
-            confirm(question, yes=False)
+                note(f"warning: {loss.message}; {loss.remedy}.")
+            confirm(question, yes=False, refusal=LossNotAccepted)
         accepted += tuple(loss.code for loss in losses)
 
 

@@ -32,6 +32,7 @@ from nefia.client.attempts import BETWEEN_LEADERS, RETRY_SECONDS, Attempts, paus
 from nefia.client.state_dir import socket_for_client
 lazy from nefia.api.cluster import GetStatus, Init, Via
 lazy from nefia.api.remarks import MachineFault, declaration_of
+lazy from nefia.cli.old_cluster import judged
 lazy from nefia.config import Config, load
 lazy from nefia.config.validation.findings import Check
 
@@ -124,6 +125,8 @@ class Setup:
         A follower forwards what needs the leader, but a change of the members only with `forward`.
         A change carries a request id, which makes a retry safe.
         """
+        if hasattr(request, "accept"):
+            request = judged(self, request)
         is_slow = request.is_slow and self.timeout is None
         slow_seconds = SLOW_SECONDS + request.leader_waits_seconds
         options.setdefault("timeout", slow_seconds if is_slow else self.timeout)

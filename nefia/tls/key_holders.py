@@ -4,6 +4,7 @@ from collections.abc import Collection
 
 from attrs import frozen
 
+from nefia.api.cluster import RemovePeer
 from nefia.api.losses import Loss, LossCode
 
 _CONSEQUENCE = "and without it no certificate is renewed and no node can be invited"
@@ -19,6 +20,12 @@ class KeyHolders:
     """The members that have not answered."""
     is_key_expected: bool = False
     """False if the key has always been kept offline."""
+
+    def avoidable_losses(self, removal: RemovePeer, ids: Collection[str]) -> list[Loss]:
+        """The key of a dead or stolen machine cannot be saved, so its removal is never held up."""
+        if removal.id not in self.members or removal.revoke:
+            return []
+        return self.losses_without(removal.id, ids)
 
     def losses_without(self, leaving: str, ids: Collection[str]) -> list[Loss]:
         """Return what is lost, or may be lost, if `leaving` is removed from the members `ids`."""

@@ -16,7 +16,8 @@ from msgspec import NODEFAULT, inspect
 
 from nefia.admin.parser import parse_request
 from nefia.admin.protocol import AdminRequest, encode_answer, encode_error
-from nefia.base.errors import NefiaError, UnknownAction
+from nefia.api.losses import Loss, require_accepted
+from nefia.base.errors import LossNotAccepted, NefiaError, UnknownAction
 from nefia.cli.root import root
 from tests.opened import Opened
 
@@ -158,6 +159,19 @@ def follower(*, applied_index: int = 4, **status: Any) -> dict[str, Answer]:
         "members": {"members": [leader], "source": "node-2"},
         "status": {"applied_index": applied_index, "is_leader": False, **status},
     }
+
+
+def losing(code: str, answer: Answer = None) -> Answer:
+    """Return an answer that refuses the loss `code` until the request accepts it."""
+
+    def judge(request: AdminRequest) -> Any:
+        try:
+            require_accepted([Loss(code, f"{code} is lost", "keep it")], request.params.accept)
+        except LossNotAccepted as refusal:
+            return refusal
+        return answer(request) if callable(answer) else answer or {}
+
+    return judge
 
 
 def sent(request: AdminRequest) -> dict[str, Any]:

@@ -138,16 +138,21 @@ def test_a_transfer_waits_for_as_long_as_the_services_may_need_to_stop(tmp_path,
     assert (result.exit_code, result.stderr) == (0, "The services may take up to 10m to stop.\n")
 
 
-@pytest.mark.parametrize(("leader", "looks"), [("node-1", 3), ("node-2", 1)])
-def test_a_drain_waits_while_the_nodes_jobs_hold_it_up(tmp_path, leader, looks):
-    awaits_jobs = [True, True, False]
+@pytest.mark.parametrize(
+    ("level", "leader", "looks"), [(11, "node-1", 3), (11, "node-2", 1), (12, "node-1", 0)]
+)
+def test_a_drain_waits_for_the_jobs_if_the_leader_does_not(tmp_path, level, leader, looks):
+    awaits_jobs = [False, True, True, False]
 
     def listed(request):
         return {"node_id": leader, "services": [{"name": "a", "awaits_jobs": awaits_jobs.pop(0)}]}
 
-    with FakeDaemon(tmp_path, service_list=listed, drain={"changed": True}) as daemon:
+    status = {"cluster_id": "c", "feature_level": level}
+    answers = {"status": status, "service_list": listed, "drain": {"changed": True}}
+    with FakeDaemon(tmp_path, **answers) as daemon:
         assert run("cluster", "drain", "node-1").exit_code == 0
-    assert [each.action for each in daemon.requests] == ["drain", *["service_list"] * looks]
+    actions = [each.action for each in daemon.requests]
+    assert actions == ["service_list", "status", "drain", *["service_list"] * looks]
 
 
 # Recovering.

@@ -23,7 +23,7 @@ from nefia.base.feature_levels import NEWEST_LEVEL
 from nefia.cli.hub.tunnel.policy_file import PolicyFile
 from nefia.hub.access import edits
 from nefia.state.codec import RECORDS
-from nefia.state.commands import Change, EndRestore
+from nefia.state.commands import BeginRestore, Change, EndRestore
 from nefia.state.machine import Machine
 from nefia.state.records import (
     AccessRule,
@@ -37,7 +37,7 @@ from nefia.state.tunnels.peers import Tunnels
 from nefia.storage.snapshot.file_store import SnapshotDirectory
 from nefia.storage.snapshot.format import Encoder, Sealer, SnapshotInfo
 from tests import ROOT
-from tests.cli.fake_daemon import FakeDaemon, ask, follower, run
+from tests.cli.fake_daemon import FakeDaemon, ask, follower, losing, run
 from tests.storage.sample_snapshots import described, state
 
 INDEX = 40
@@ -230,8 +230,10 @@ class Cluster:
         """The successive terms and leaders that it reports once all steps have arrived."""
 
     def restore(self, request: AdminRequest) -> dict[str, Any]:
-        self.forwarded.add(request.forward)
         step = decode_step(request.params.step)
+        if isinstance(step, BeginRestore) and not request.params.accept:
+            return losing("present_state")(request)
+        self.forwarded.add(request.forward)
         index = self.machine.applied_index + 1
         self.machine.apply(index, [Change(1_000, request.request_id, step)])
         if isinstance(step, EndRestore):
@@ -365,22 +367,24 @@ class TestRestoring:
         self, tmp_path: Path, directory: SnapshotDirectory, stdin: str
     ) -> None:
         save(tmp_path)
-        result, actions = self.restore(tmp_path, Cluster(), "cluster-a", stdin=stdin)
-        assert (result.exit_code, actions) == (5, ["status"])
-        assert "Add --yes" in result.stderr
+        cluster = Cluster()
+        result, _ = self.restore(tmp_path, cluster, "cluster-a", stdin=stdin)
+        assert (result.exit_code, cluster.forwarded) == (5, set())
+        assert "--yes" in result.stderr
 
     def test_it_asks_on_a_terminal(
         self, tmp_path: Path, directory: SnapshotDirectory, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         save(tmp_path)
         monkeypatch.setattr("os.isatty", lambda _: True)
-        result, actions = self.restore(tmp_path, Cluster(), "cluster-a", stdin="\n")
-        lost, vpn, restart, question, *_ = result.stderr.splitlines()
+        cluster = Cluster()
+        result, _ = self.restore(tmp_path, cluster, "cluster-a", stdin="\n")
+        lost, vpn, restart, _, question, *_ = result.stderr.splitlines()
         assert lost.endswith("would be lost.")
         assert vpn.endswith("stay as they are.")
         assert restart.startswith("The services would restart")
         assert question.startswith("Replace all sessions")
-        assert (result.exit_code, actions) == (5, ["status"])
+        assert (result.exit_code, cluster.forwarded) == (5, set())
         assert self.restore(tmp_path, Cluster(), "cluster-a", stdin="y\n")[0].exit_code == 0
         assert self.restore(tmp_path, Cluster(), "cluster-a", "--yes")[0].exit_code == 0
 

@@ -77,8 +77,8 @@ class TestOneLeader:
         term = shared.site.settle().status()["term"]
         yield shared
         leader = shared.site.leader()
-        leader.call("tunnel_access_off")
-        leader.call("tunnel_dns_off")
+        leader.call("tunnel_access_off", accept=["access_rules"])
+        leader.call("tunnel_dns_off", accept=["devices_dns", "server_names"])
         assert leader.status()["term"] == term, "the hub has moved"
 
     @needs(*SSH_PROGRAMS)

@@ -28,7 +28,7 @@ def use(daemon: Daemon) -> None:
 
 def restore(daemon: Daemon, steps: Iterable[Step]) -> None:
     for step in steps:
-        daemon.call("snapshot_restore", step=encode_step(step))
+        daemon.call("snapshot_restore", step=encode_step(step), accept=["present_state"])
 
 
 def all_run(cluster: Cluster) -> None:

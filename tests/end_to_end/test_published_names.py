@@ -94,5 +94,6 @@ def test_dnsmasq_answers_what_the_model_publishes(site: Site):
             policy = {"default": "unrestricted", "names": policy["names"]}
         else:
             policy["rules"] += needed
-        leader.call("tunnel_access_apply", policy=policy, overwrite=True)
+        accept = ["access_rules", "groups_cut_off"]
+        leader.call("tunnel_access_apply", policy=policy, overwrite=True, accept=accept)
         assert [*hub.dig(NAME), *hub.dig(NAME, "AAAA")] == model.published(policy, "payroll"), seed

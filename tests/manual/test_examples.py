@@ -380,7 +380,7 @@ def access_policy(reader: Reader, site: Site) -> None:
     assert "because finance may reach payroll" in reader.type(reader.take(), leader)
     # The expectations would bind the pages that follow.
     leader.call("tunnel_access_apply", policy={"default": "any"}, overwrite=True)
-    leader.call("tunnel_access_off")
+    leader.call("tunnel_access_off", accept=["access_rules"])
 
 
 @scenario

@@ -19,7 +19,7 @@ CHANGED_WORKER = evolve(WORKER, stop_timeout=1)
 
 async def restore(nodes):
     for step in steps("r-1", [*nodes.up["n1"].machine.snapshot_records()], 1):
-        await nodes.ask("n1", "snapshot_restore", step=encode_step(step))
+        await nodes.ask("n1", "snapshot_restore", step=encode_step(step), accept=["present_state"])
 
 
 async def test_a_replaced_worker_has_stopped_only_when_its_job_has_ended(nodes, nursery):

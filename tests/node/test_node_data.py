@@ -367,7 +367,7 @@ async def test_snapshot_restore_keeps_the_record(pinned):
     await pinned.accept("n2", ROWS, accept_loss=True)
     await holds(pinned, {"shop": "n2", "plain": "n2"}, seconds=1)
     for step in steps("r-1", saved, 1):
-        await pinned.ask("n2", "snapshot_restore", step=encode_step(step))
+        await pinned.ask("n2", "snapshot_restore", step=encode_step(step), accept=["present_state"])
     await holds(pinned, {"shop": "n2", "plain": "n2"})
 
 

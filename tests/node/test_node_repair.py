@@ -187,7 +187,7 @@ async def test_an_abandoned_restore_delays_a_repair_but_no_commit(
     monkeypatch.setattr("nefia.node.snapshot.repair.MIN_UPTIME_SECONDS", 0)
     cluster = await formed(nursery)
     await compact(cluster, "n2")
-    await cluster.ask("n1", "snapshot_restore", step=encode_step(BEGIN))
+    await cluster.ask("n1", "snapshot_restore", step=encode_step(BEGIN), accept=["present_state"])
     cluster.crash("n2")
     cluster.crash("n3")
     cluster.disks["n2"].snapshot_area.corrupt(Random(1))
@@ -208,7 +208,7 @@ async def test_without_a_leader_a_member_gets_out_of_an_abandoned_restore(
     monkeypatch.setattr("nefia.state.restore.IDLE_TIMEOUT_MS", 20_000)
     cluster = await formed(nursery)
     await compact(cluster, "n2", "n3")
-    await cluster.ask("n1", "snapshot_restore", step=encode_step(BEGIN))
+    await cluster.ask("n1", "snapshot_restore", step=encode_step(BEGIN), accept=["present_state"])
     await cluster.until(cluster.is_calm)
     shared_index = cluster.disks["n1"].last_index
     cluster.crash("n2")

@@ -244,6 +244,22 @@ async def test_the_services_stay_if_the_successor_is_gone_after_the_wait(nodes, 
     assert len(site.on_n1["ip"].tenures) == 1
 
 
+@pytest.mark.parametrize("is_repeated", [False, True])
+async def test_a_drain_is_answered_once_the_jobs_have_ended(
+    nodes, nursery, monkeypatch, is_repeated
+):
+    """A script on the admin API reboots the machine next."""
+    monkeypatch.setattr("nefia.node.placement.requests.MOVE_SECONDS", JOB_SECONDS / 6)
+    site, call = await waiting(nodes, nursery, "drain")
+    if is_repeated:
+        call = nodes.begin("n1", "drain", id="n1")
+    await nodes.until(lambda: call.over)
+    assert call.result == {"changed": not is_repeated}
+    assert "n1" not in site.running_on().values()
+    assert not nodes.up["n1"].node.leads
+    assert not site.on_n1["job"].interruptions
+
+
 @pytest.mark.release
 async def test_a_drain_finds_another_successor_after_the_wait(nodes, nursery):
     site, _ = await waiting(nodes, nursery, "drain")

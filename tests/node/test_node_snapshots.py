@@ -294,7 +294,9 @@ async def saved(cluster: Cluster, name: str) -> list[Step]:
 
 async def send(cluster: Cluster, name: str, made: list[Step]) -> None:
     for step in made:
-        await cluster.ask(name, "snapshot_restore", step=encode_step(step))
+        await cluster.ask(
+            name, "snapshot_restore", step=encode_step(step), accept=["present_state"]
+        )
 
 
 async def test_restored_state_is_on_all_nodes_and_begins_an_epoch(nursery: trio.Nursery) -> None:

@@ -82,7 +82,8 @@ class HostileClient:
             await trio.sleep(random.expovariate(1 / PAUSE_SECONDS))
             if random.random() < RESTORE_CHANCE:
                 for step in random.choice((SOUND, *CRAFTED.values())):
-                    await self._send("snapshot_restore", {"step": encode_step(step)})
+                    params = {"step": encode_step(step), "accept": ["present_state"]}
+                    await self._send("snapshot_restore", params)
                 continue
             action = random.choice(USUAL if random.random() < USUAL_CHANCE else self._actions)
             await self._send(action, self._parameters(action))

@@ -446,7 +446,9 @@ class LongJobs(Simulation):
         process = self.world.up[node]
         records = [*process.machine.snapshot_records()]
         for step in steps(f"r{process.raft.commit_index}", records, process.raft.term):
-            await self.world.order(node, "snapshot_restore", step=encode_step(step))
+            await self.world.order(
+                node, "snapshot_restore", step=encode_step(step), accept=["present_state"]
+            )
         before = [each.life for each in self._workers_of(node) if each.runs]
         await trio.sleep(RESTORE_SECONDS)
         require(all(life.end < math.inf for life in before), "a job outlasts a restore")

@@ -158,10 +158,11 @@ class ClusterActions:
 
         def judge_losses() -> None:
             """Another holder may be removed while this request waits, so this runs again."""
-            losses[:] = holders.losses_without(request.id, self._node.configuration.ids)
-            # The key of a dead or stolen machine cannot be saved, so its removal is never held up.
-            if request.id in holders.members and not (request.revoke or request.dry_run):
-                self._context.require_accepted(losses, request.accept)
+            ids = self._node.configuration.ids
+            losses[:] = holders.losses_without(request.id, ids)
+            if not request.dry_run:
+                avoidable = holders.avoidable_losses(request, ids)
+                self._context.require_accepted(avoidable, request.accept)
 
         removed = await self._node.membership.remove(
             request.id,

@@ -9,16 +9,23 @@ from msgspec.structs import replace
 from nefia.admin.actions.action import performs
 from nefia.admin.actions.context import Context
 from nefia.api import cluster as api
+from nefia.api.losses import Loss, LossCode
 from nefia.base.errors import InvalidArgument
 from nefia.base.threads import in_thread
 from nefia.raft.timing import first_of_next_epoch
 from nefia.state.codec import RECORDS
-from nefia.state.commands import EndRestore
+from nefia.state.commands import BeginRestore, EndRestore
 from nefia.state.records import KeyValue
 from nefia.state.restore import decode_step, require_level
 
 PAGE_BYTES = 256 * 1024
 """A page ends with the record that reaches this size."""
+
+_PRESENT_STATE = Loss(
+    LossCode.PRESENT_STATE.value,
+    "a restore replaces all sessions, tasks and kv keys, and interrupts running jobs",
+    "first keep the present ones with nefia snapshot save",
+)
 
 
 class RestoreActions:
@@ -47,6 +54,8 @@ class RestoreActions:
         replica = self._node.replica
         replica.require_leader()
         require_level(replica.feature_level)
+        if isinstance(command, BeginRestore):  # No other step has an effect without it.
+            self._context.require_accepted([_PRESENT_STATE], request.accept)
         if not isinstance(command, EndRestore):
             await self._context.commit(command, request.request_id)
             return api.Restored(changed=False)

@@ -16,6 +16,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 from nefia.api.action import Change, Read, ReadResult
 from nefia.api.hub.access_answers import Advice, Effect, Reachers
 from nefia.api.hub.access_policy import Policy
+from nefia.api.losses import Accept
 from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Name, PageLimit
 from nefia.base.errors import InvalidArgument
 from nefia.base.text import PEER_NAME, PEER_NAME_LETTERS, is_printable, quoted
@@ -334,8 +335,9 @@ class _OnRules(Change[AccessResult]):
 
 
 class AccessAllow(_OnRules):
-    """Add a rule for each target and port. Without `ports`, they open all protocols. The first
-    rule restricts all peers of the tunnel, and needs `default` if some have no group."""
+    """Add a rule for each target and port. Without `ports`, they open all protocols. The first rule
+    restricts all peers of the tunnel, and needs `default` if some have no group. If it leaves a
+    group without rules, that is the loss `groups_cut_off`."""
 
     action = "tunnel_access_allow"
 
@@ -351,6 +353,7 @@ class AccessAllow(_OnRules):
     dry_run: DryRun = False
     comment: str = ""
     """Why the rules are there (feature level 9). Without it, a rule that exists keeps its own."""
+    accept: Accept = ()
 
     def check(self) -> Self:
         checked_comment(self.comment)
@@ -370,13 +373,15 @@ class AccessRevoke(_OnRules):
 
 
 class AccessSetDefault(Change[AccessResult]):
-    """Set what peers without a group may reach. Like a first rule, it restricts all peers."""
+    """Set what peers without a group may reach. Like a first rule, it restricts all peers. That may
+    be the loss `groups_cut_off`."""
 
     action = "tunnel_access_default"
 
     default: Default
     service: Tunnel = ""
     dry_run: DryRun = False
+    accept: Accept = ()
 
     def check(self) -> Self:
         check_default(self.default)
@@ -384,12 +389,14 @@ class AccessSetDefault(Change[AccessResult]):
 
 
 class AccessOff(Change[AccessResult]):
-    """Delete a tunnel's whole policy, so that all its peers reach everything again."""
+    """Delete a tunnel's whole policy, so that all its peers reach everything again. If it has
+    rules, that is the loss `access_rules`."""
 
     action = "tunnel_access_off"
 
     service: Tunnel = ""
     dry_run: DryRun = False
+    accept: Accept = ()
 
 
 class AccessName(Change[AccessResult]):
@@ -445,7 +452,8 @@ class AccessUninclude(_OnInclusions):
 class AccessApply(Change[AccessResult]):
     """Replace a tunnel's whole policy in one commit, with its expectations. If one part of it is
     refused, the error has that part in words as `entry`. A policy that would undo a change which it
-    has not seen is refused with `conflict`."""
+    has not seen is refused with `conflict`. Switching the rules on or off may be the loss
+    `groups_cut_off` or `access_rules`."""
 
     action = "tunnel_access_apply"
 
@@ -466,16 +474,11 @@ class AccessApply(Change[AccessResult]):
     saved_at: Annotated[int, Meta(ge=0, le=2**40)] = 0
     """When the file was last saved, in Unix seconds. It is refused if it is older than the file
     that has made the last change."""
+    accept: Accept = ()
 
 
+SwitchingChange: TypeAlias = AccessAllow | AccessSetDefault | AccessOff | AccessApply
+"""The changes that can switch a tunnel's rules on or off."""
 PolicyChange: TypeAlias = (
-    AccessAllow
-    | AccessRevoke
-    | AccessSetDefault
-    | AccessOff
-    | AccessName
-    | AccessUnname
-    | AccessInclude
-    | AccessUninclude
-    | AccessApply
+    SwitchingChange | AccessRevoke | AccessName | AccessUnname | AccessInclude | AccessUninclude
 )

@@ -9,6 +9,7 @@ from msgspec import Meta, Struct, field
 from nefia.api.action import Change, Read, ReadResult
 from nefia.api.hub.access import checked_group, checked_name
 from nefia.api.hub.tunnels import TunnelName
+from nefia.api.losses import Accept
 from nefia.base.errors import InvalidArgument
 from nefia.base.text import quoted
 
@@ -178,8 +179,10 @@ class DnsName(Change[DnsResult]):
 
 
 class DnsOff(Change[DnsResult]):
-    """Stop the hub's name server, and delete its settings. New files name its upstreams."""
+    """Stop the hub's name server, and delete its settings. New files name its upstreams. Its losses
+    are `devices_dns` if a file may name the hub, and `server_names` if a server has a name."""
 
     action = "tunnel_dns_off"
 
     service: TunnelName = ""
+    accept: Accept = ()

@@ -10,6 +10,7 @@ from typing import Literal, TypeAlias
 from msgspec import Struct
 
 from nefia.api.action import Change, Read, ReadResult
+from nefia.api.losses import Accept
 from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Name, NextCursor, PageLimit
 
 AccessKind: TypeAlias = Literal["invitation", "link", "passkey", "peer", "sign_in"]
@@ -69,7 +70,8 @@ class KeyInUse(Struct, kw_only=True):
 
 class TunnelPrepareKey(Change[KeyInUse]):
     """Prepare for a new private key of a hub: note the settings of each peer's file, so that the
-    file shows as outdated afterwards. It needs feature level 6."""
+    file shows as outdated afterwards. It needs feature level 6. The new key is the loss
+    `hub_key`."""
 
     action = "tunnel_prepare_key"
 
@@ -77,6 +79,7 @@ class TunnelPrepareKey(Change[KeyInUse]):
     """The tunnel. It may be left out if there is only one."""
     dry_run: bool = False
     """Only tell what depends on the key, and what a new one would mean."""
+    accept: Accept = ()
 
 
 class Resealed(Struct):

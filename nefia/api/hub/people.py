@@ -24,6 +24,7 @@ from nefia.api.hub.portal import (
     check_secret,
 )
 from nefia.api.hub.tunnels import OnPeer, check_change
+from nefia.api.losses import Accept
 from nefia.api.values import DEFAULT_PAGE_RECORDS, Cursor, Duration, NextCursor
 from nefia.base.errors import InvalidArgument
 
@@ -151,6 +152,8 @@ class PersonDetail(ReadResult, kw_only=True):
     """For the portal, which gets only the names of its own tunnel: another has such a peer."""
     ended_invitations: tuple[str, ...] = ()
     """The names in the invitations to and by the person that the request has ended."""
+    passkeys: int = 0
+    """The number of the person's passkeys."""
 
 
 class PersonPage(ReadResult):
@@ -260,9 +263,10 @@ class PersonRename(NewName, Change[PersonDetail]):
 class PersonDelete(Who, Change[PersonDetail]):
     """Take a person who has no devices off the list, and end their sign-ins and invitations. An
     active guest is forgotten. Anybody else stays refused under their subject and their names, until
-    `person_resume`."""
+    `person_resume`. Its losses are `invitations` and `passkeys`, if the person has any."""
 
     action = "person_delete"
+    accept: Accept = ()
 
 
 class PersonMerge(Who, Change[PersonDetail], kw_only=True):

@@ -11,6 +11,7 @@ from nefia.api.action import Change, Read, ReadResult
 from nefia.api.hub.access import DryRun
 from nefia.api.hub.access_answers import Regroupings
 from nefia.api.hub.grants import PersonName
+from nefia.api.losses import Accept
 from nefia.api.values import Duration
 
 
@@ -77,7 +78,8 @@ class Moved(Struct):
 class PersonMove(Change[Moved]):
     """Give a person another issuer or subject. Their devices, invitations, suspension and
     restrictions follow, and nobody can sign in with the former identity. If the new identity is
-    known already, the stricter restrictions apply, and two different groups are a `conflict`."""
+    known already, the stricter restrictions apply, and two different groups are a `conflict`. Such
+    a move is the loss `separate_person`."""
 
     action = "person_move"
 
@@ -90,3 +92,4 @@ class PersonMove(Change[Moved]):
     new_subject: PersonName
     """The person's subject there."""
     dry_run: DryRun = False
+    accept: Accept = ()

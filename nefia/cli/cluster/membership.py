@@ -5,7 +5,7 @@ from functools import partial
 from typing import Any
 
 import click
-from msgspec.structs import asdict, astuple, replace
+from msgspec.structs import asdict, astuple
 
 from nefia.api.action import MemberChange
 from nefia.api.cluster import AddPeer, GetMembers, GetStatus, RemovePeer
@@ -138,7 +138,8 @@ def remove_peer(setup: Setup, /, node_id: str, yes: bool, **params: Any) -> None
             return
     made_before = lost_member.access_made_on(setup, node_id) if request.revoke else None
     answer = with_losses_confirmed(
-        lambda accept: _change(setup, replace(request, accept=accept), if_needed=request.if_needed),
+        partial(_change, setup, if_needed=request.if_needed),
+        request,
         f"Remove {node_id} all the same?",
         yes=yes,
     )

@@ -15,6 +15,7 @@ from nefia.cli.framework import SLOW_SECONDS, NefiaCommand, Setup, pass_setup, w
 from nefia.cli.options import changing
 from nefia.cli.output import note, show
 from nefia.cli.service import POLL_SECONDS, warn_of_interrupted_jobs
+lazy from nefia.cli.old_cluster import status_if_old
 
 LONG_STOP_SECONDS = 60.0
 LOOK_SECONDS = 1.0
@@ -53,11 +54,7 @@ def _cancel_transfer(setup: Setup, reason: str) -> None:
 
 
 def _transfer(setup: Setup, request: TransferLeader) -> None:
-    listed = _leaders_services(setup)
-    seconds = stop_seconds(listed.services) if listed else 0.0
-    if seconds > LONG_STOP_SECONDS:
-        note(f"The services may take up to {format_duration(seconds)} to stop.")
-    timeout = setup.timeout or SLOW_SECONDS + seconds
+    timeout = _timeout_for_stop(setup, _leaders_services(setup))
     try:
         answer = setup.answer(request, timeout=timeout)
     except KeyboardInterrupt:
@@ -93,10 +90,12 @@ def drain(setup: Setup, node_id: str, force: bool, reason: str) -> None:
     It keeps voting, but gives up leadership and runs no services until `resume`. The command
     waits until its running jobs have ended.
     """
-    answer = setup.answer(Drain(node_id, force, reason))
-    # A script reboots the machine next.
-    if _awaits_jobs(setup, node_id):
-        note(f"Waiting for the running jobs of {node_id} to end.")
+    listed = _leaders_services(setup)
+    is_standby = listed is not None and listed.node_id != node_id
+    timeout = _timeout_for_stop(setup, None if is_standby else listed)
+    is_old = status_if_old(setup) is not None
+    answer = setup.answer(Drain(node_id, force, reason), timeout=timeout)
+    if is_old:  # Such a leader answers while the jobs still run.
         while _awaits_jobs(setup, node_id):
             time.sleep(POLL_SECONDS)
     done = "is drained" if answer.result.changed else "was drained already"
@@ -119,6 +118,14 @@ def resume(setup: Setup, node_id: str, reason: str) -> None:
     answer = setup.answer(Resume(node_id, reason))
     done = "can run the services again" if answer.result.changed else "was not drained"
     show(answer, f"{node_id} {done}.")
+
+
+def _timeout_for_stop(setup: Setup, listed: Services | None) -> float:
+    """Return the timeout for a request that stops these services, and say if that may take long."""
+    seconds = stop_seconds(listed.services) if listed else 0.0
+    if seconds > LONG_STOP_SECONDS:
+        note(f"The services may take up to {format_duration(seconds)} to stop.")
+    return setup.timeout or SLOW_SECONDS + seconds
 
 
 def _leaders_services(setup: Setup) -> Services | None:

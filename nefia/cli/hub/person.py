@@ -10,7 +10,7 @@ from nefia.api.hub.access import described
 from nefia.base.errors import Conflict
 from nefia.base.text import listed
 from nefia.cli.completion import peer_names
-from nefia.cli.confirmation import confirm
+from nefia.cli.confirmation import confirm, with_losses_confirmed
 from nefia.cli.field_options import field_option
 from nefia.cli.framework import Group, NefiaCommand, Setup, pass_setup
 from nefia.cli.hub.person_assign_many import assign_many
@@ -219,10 +219,8 @@ def delete(setup: Setup, who: str, yes: bool) -> None:
     An active guest is forgotten. Anybody else stays refused under their subject and their names,
     until resume. So run remove first for somebody who has left.
     """
-    confirm(
-        f"Delete {who}, with their sign-ins, passkeys, and the invitations to and by them?", yes=yes
-    )
-    answer = setup.answer(api.PersonDelete(who))
+    question = f"Delete {who} all the same?"
+    answer = with_losses_confirmed(setup.answer, api.PersonDelete(who), question, yes=yes)
     deleted = answer.result.person
     show(answer, f"{deleted.name} ({deleted.id}) is deleted.")
     _note_ended_invitations(answer.result)

@@ -11,10 +11,11 @@ from nefia.api.hub.access_answers import Regroupings
 from nefia.api.hub.people import Person, PersonList
 from nefia.api.hub.provider_change import PersonMove
 from nefia.api.hub.rechecks import RecheckList
+from nefia.api.losses import LossCode
 from nefia.base import spreadsheets
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound
 from nefia.base.text import InvalidValue, listed, printable
-from nefia.cli.confirmation import confirm
+from nefia.cli.confirmation import confirm, with_losses_confirmed
 from nefia.cli.field_options import field_option
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.hub.regrouping import DRY_RUN, note_regroupings
@@ -82,7 +83,7 @@ def move(
         show(plan)
         return
     confirm("Move these people?", yes=yes)
-    in_effect = _perform(setup, plan.moves, issuer, new_issuer)
+    in_effect = _perform(setup, plan.moves, issuer, new_issuer, yes=yes)
     show(plan, f"People moved to {new_issuer}: {len(plan.moves)}.")
     require_in_effect(setup, in_effect=in_effect)
 
@@ -192,17 +193,21 @@ def _named(person: Person) -> str:
     return f"{person.name} ({person.id})"
 
 
-def _perform(setup: Setup, moves: list[Move], issuer: str, new_issuer: str) -> bool:
+def _perform(setup: Setup, moves: list[Move], issuer: str, new_issuer: str, *, yes: bool) -> bool:
     """Move one person at a time, and return whether the hubs have applied it all."""
     in_effect = True
     for done, each in enumerate(moves):
-        request = PersonMove(issuer, each.person.subject, new_issuer, each.new_subject)
+        # The operator has agreed to the preview. The leader refuses a joining that was not in it.
+        accept = (LossCode.SEPARATE_PERSON.value,) if each.joins else ()
+        subject = each.person.subject
+        request = PersonMove(issuer, subject, new_issuer, each.new_subject, accept=accept)
         try:
-            in_effect = setup.call(request).in_effect
+            moved = with_losses_confirmed(setup.call, request, "Move them all the same?", yes=yes)
         except NefiaError:
             note(
                 f"{done} of {len(moves)} people were moved before {_named(each.person)}. Running "
                 "the command again moves the rest."
             )
             raise
+        in_effect = moved.in_effect
     return in_effect

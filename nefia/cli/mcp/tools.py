@@ -439,10 +439,10 @@ TOOLS = (
         "Delete a person",
         "Take a person who has no devices off the list, and end their sign-ins and invitations."
         "\n\nAn active guest is forgotten. Anybody else stays refused until the operator runs "
-        "`nefia person resume`.",
+        "`nefia person resume`. List a loss in `accept` only if the operator has accepted it.",
         people.PersonDelete,
         models.OnePerson,
-        ("who",),
+        ("who", "accept"),
         DESTROYS,
     ),
 )

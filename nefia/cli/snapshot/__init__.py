@@ -31,10 +31,9 @@ from nefia.base.errors import (
     OtherCluster,
     OtherMachine,
     OutcomeUnknown,
-    RecoveryRefused,
 )
 from nefia.base.text import format_duration, listed
-from nefia.cli.confirmation import confirm
+from nefia.cli.confirmation import with_losses_confirmed
 from nefia.cli.framework import (
     LEADER_WAIT_SECONDS,
     Group,
@@ -283,16 +282,20 @@ def restore(
     if dry_run:
         show(result, f"{file} is valid. {what} would replace {replaced}; nothing was changed.")
         return
-    confirm(f"Replace {replaced}?", yes=yes, refusal=RecoveryRefused)
     restore_id = os.urandom(RESTORE_ID_BYTES).hex()
     with opened(file, check=False) as (_, records):  # `steps` checks them.
         for number, step in enumerate(steps(restore_id, records, info.place.term, vpn)):
-            send = partial(setup.call, SnapshotRestore(encode_step(step)))
-            with_retries(partial(send, request_id=f"restore-{restore_id}-{number}"))
+            send = partial(_send_step, setup, f"restore-{restore_id}-{number}")
+            request = SnapshotRestore(encode_step(step))
+            with_losses_confirmed(send, request, f"Replace {replaced}?", yes=yes)
     problem = _await_epoch(setup, status.term)
     show(result, f"Restored {what}, and its VPN." if vpn == "fill" else f"Restored {what}.")
     if problem:
         note(f"warning: the services may not have restarted yet: {problem}. See nefia status.")
+
+
+def _send_step(setup: Setup, request_id: str, request: SnapshotRestore) -> None:
+    with_retries(partial(setup.call, request, request_id=request_id))
 
 
 def _fate_of_vpn(summary: Summary, status: Status, *, has_peers: bool) -> VpnInRestore:

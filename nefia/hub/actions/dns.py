@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from nefia.admin.actions.action import performs
 from nefia.api.history import TunnelDnsChanged
 from nefia.api.hub import dns as api
+from nefia.api.hub import losses
 from nefia.api.hub.tunnels import ClientParams, TunnelSetDefaults
 from nefia.api.remarks.dns import DnsDenied
 from nefia.base.clock import sleep
@@ -108,6 +109,9 @@ class DnsActions:
         async with self._changing:
             _, directory = await self._hubs.find_as_leader(request.service)
             old = directory.dns
+            if old:
+                lost = losses.of_dns_off(await self._view(directory.service))
+                self._hubs.context.require_accepted(lost, request.accept)
             in_files = directory.defaults.client.dns or ()
             if old and (own := _hub_in_new_files(directory)):
                 servers = [each for each in old.upstreams if not is_within(each, LOCAL_NETWORKS)]

@@ -12,6 +12,7 @@ from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping
 
 from nefia.admin.actions.action import performs
+from nefia.api.hub import losses
 from nefia.api.hub import lost_machine as api
 from nefia.base.errors import Conflict
 from nefia.hub.actions import acme
@@ -70,10 +71,12 @@ class LostMachine:
     @performs(api.TunnelPrepareKey)
     async def prepare_key(self, request: api.TunnelPrepareKey) -> api.KeyInUse:
         tunnel, directory = await self._hubs.find_as_leader(request.service)
-        if not request.dry_run:
-            await self._hubs.record_files(tunnel, directory)
         secrets = self._secrets_of(directory)
-        return await self._hubs.in_thread(lambda: _key_in_use(directory, secrets))
+        in_use = await self._hubs.in_thread(lambda: _key_in_use(directory, secrets))
+        if not request.dry_run:
+            self._hubs.context.require_accepted(losses.of_new_key(in_use), request.accept)
+            await self._hubs.record_files(tunnel, directory)
+        return in_use
 
     @performs(api.TunnelReseal)
     async def reseal(self, request: api.TunnelReseal) -> api.Resealed:

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
 from nefia.api.history import PersonChanged
+from nefia.api.hub import losses
 from nefia.api.hub import people as api
 from nefia.api.hub.access_answers import Regroupings
 from nefia.api.hub.portal import refusal
@@ -245,6 +246,9 @@ class PersonAdmin:
     ) -> api.PersonDetail:
         if command.deletes:
             self._require_present_issuer(command)
+        if isinstance(asked, api.PersonDelete):  # The portal's form is bound to what it has shown.
+            detail = await self._detail(await find_person(self._hubs, command.identity.id))
+            self._hubs.context.require_accepted(losses.of_deletion(detail), asked.accept)
         if isinstance(asked, api.NewName) and command.new_name != command.name:
             who = command.identity
             await self._require_own_name(command.new_name, who, is_namesake=asked.is_namesake)
@@ -402,6 +406,7 @@ class PersonAdmin:
             devices=devices,
             sign_ins=sum(each.kind in (GrantKind.LINK, GrantKind.SIGN_IN) for each in grants),
             invitations=self._invitations(who),
+            passkeys=len(self._people.passkeys(who)),
             admitted=admitted[: api.MAX_LISTED_NAMES],
             admitted_count=len(admitted),
             left_open=tuple(left_open[: api.MAX_LISTED_NAMES]),

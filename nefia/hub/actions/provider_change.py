@@ -10,6 +10,7 @@ from functools import partial
 
 from nefia.admin.actions.action import performs
 from nefia.api.history import PersonChanged
+from nefia.api.hub import losses
 from nefia.api.hub import provider_change as api
 from nefia.api.remarks import Remark
 from nefia.api.remarks.rechecks import PeopleLeftBehind
@@ -131,6 +132,9 @@ class ProviderChange:
             regroupings, openings = await change.findings(trial)
             if request.dry_run:
                 return api.Moved(new.id, in_effect=True, regroupings=regroupings)
+            if not is_retry and _is_taken(people, new):
+                lost = losses.of_joining(f"{name} ({old.id})", new.id)
+                self._hubs.context.require_accepted(lost, request.accept)
             moved = PersonChanged(
                 name, old.id, "changed", (f"id: {new.id}", f"issuer: {new.issuer}")
             )
@@ -141,6 +145,12 @@ class ProviderChange:
         portal = self._gate.grants.configured() if self._node.leads else None
         if portal and portal.openid and (people := self._restricted_outside(portal.openid.issuer)):
             yield PeopleLeftBehind(*self._gate.provider.named(people))
+
+
+def _is_taken(people: People, identity: Identity) -> bool:
+    """Somebody who has moved away has left only a record that keeps them out."""
+    there = people.tunnels.person(identity)
+    return bool(there.name and not there.has_moved) or bool(people.devices(identity))
 
 
 def _issuer_in(services: Sequence[ServiceConfig]) -> str:

@@ -16,6 +16,7 @@ from msgspec.structs import asdict, replace
 from nefia.admin.actions.action import performs
 from nefia.api.history import AccessEnded
 from nefia.api.hub import access as api
+from nefia.api.hub import losses
 from nefia.api.hub.access_answers import Effect, Reachers
 from nefia.api.hub.access_entries import RuleEntry
 from nefia.api.hub.tunnels import ClientParams
@@ -253,6 +254,9 @@ class RuleAdmin:
             rules = await self._hubs.in_thread(lambda: survey.rules(plan.after))
             if request.dry_run:
                 return api.AccessResult(rules, changed=False, in_effect=True, effect=plan.effect)
+            if isinstance(request, api.SwitchingChange):
+                before = await self._hubs.in_thread(lambda: survey.rules(plan.before))
+                self._hubs.context.require_accepted(losses.of_policy(before, rules), request.accept)
             in_effect = await self.commit(plan, command, request.request_id)
             return api.AccessResult(rules, plan.after != plan.before, in_effect, plan.effect)
 
@@ -360,7 +364,7 @@ class RuleAdmin:
 
 
 def _digest_of(request: api.PolicyChange) -> str:
-    conditions = ("keep_guarded_names", "based_on", "file_id", "saved_at", "overwrite")
+    conditions = ("keep_guarded_names", "based_on", "file_id", "saved_at", "overwrite", "accept")
     ignored = {"seq", "service", *conditions, *request.options.__struct_fields__}
     if isinstance(request, api.AccessAllow) and not request.comment:
         ignored.add("comment")  # A retry may have begun at a leader that does not know it.

@@ -12,6 +12,7 @@ from nefia.api.history import Drained, Happening, ServiceSwitched, SwitchoverCal
 from nefia.api.members import Changed, Transferred
 from nefia.api.remarks import causes
 from nefia.base.errors import CannotServe, Conflict, NefiaError, NotMember
+from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.base.text import listed
 from nefia.node.cluster import followers
 from nefia.node.job_wait import timeout_of
@@ -25,6 +26,7 @@ from nefia.state.commands import AdvanceTime, Remember
 
 MOVE_SECONDS = 30.0
 """How long `drain` waits for the leader to step down. Services may take a while to stop."""
+LOOK_AT_JOBS_SECONDS = 0.5
 
 OtherScripts: TypeAlias = Callable[[Iterable[str]], Awaitable[dict[str, list[str]]]]
 """See `DriftMonitor.other_scripts_on`."""
@@ -197,8 +199,8 @@ class PlacementRequests:
     async def drain(self, node_id: str, reason: str, *, force: bool) -> Changed:
         """Keep the services off a member until `resume`. It leads only if no other node can.
 
-        If it leads now, wait until it has stepped down. Raises NotMember and CannotServe, and like
-        `require_fenced`.
+        If it leads now, wait until its jobs have ended and it has stepped down. Raises NotMember
+        and CannotServe, and like `require_fenced`.
         """
         self._require_member(node_id)
         if not force:
@@ -210,16 +212,35 @@ class PlacementRequests:
             if not force:
                 followers.require_other_eligible(raft, self._transfers.clock.now(), node_id)
 
-        if not await self._set(command, Drained(node_id), reason, require_another):
-            return Changed(False)
+        changed = await self._set(command, Drained(node_id), reason, require_another)
+        if node_id == raft.node_id:
+            await self._await_own_drain(is_new=changed)
+        return Changed(changed)
+
+    async def _await_own_drain(self, *, is_new: bool) -> None:
+        """A script reboots the machine next, so a repeated drain waits for the jobs too."""
+        raft = self._replica.raft
         services = self._transfers.services()
         term = raft.term
-        will_step_down = services.is_serving or isinstance(self._placement.decision, Move)
-        if node_id == raft.node_id and will_step_down:
-            await self._replica.until(lambda: not raft.leader or raft.term > term, MOVE_SECONDS)
-            if not services.is_serving:
-                require_fenced(self._replica, services)
-        return Changed(True)
+
+        def has_stepped_down() -> bool:
+            return not raft.leader or raft.term > term
+
+        def awaits_jobs() -> bool:
+            return not has_stepped_down() and any(each.awaits_jobs for each in services.status())
+
+        is_moving = isinstance(self._placement.decision, Move)
+        will_step_down = is_new and (services.is_serving or is_moving)
+        if will_step_down:
+            await self._replica.until(has_stepped_down, MOVE_SECONDS)
+        # The workers' stop_timeout limits this wait. The command of 0.10.0 would time out in it.
+        if self._replica.feature_level >= TRIALS_LEVEL and awaits_jobs():
+            while awaits_jobs():
+                await self._replica.until(has_stepped_down, LOOK_AT_JOBS_SECONDS)
+            if raft.node_id in self.drains():  # The other services stop only now.
+                await self._replica.until(has_stepped_down, MOVE_SECONDS)
+        if will_step_down and not services.is_serving:
+            require_fenced(self._replica, services)
 
     async def resume(self, node_id: str, reason: str) -> Changed:
         """Undo `drain`. Raises NotMember."""

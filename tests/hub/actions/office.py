@@ -13,6 +13,8 @@ import trio
 from attrs import evolve
 
 from nefia.admin.actions.context import Context
+from nefia.api.action import declarations
+from nefia.api.losses import LossCode
 from nefia.base.errors import NefiaError, ServiceFailed
 from nefia.config.schema.portal import OpenIdConfig, PortalConfig
 from nefia.config.schema.services import WireguardConfig
@@ -166,6 +168,9 @@ class Office:
         return self.cluster.up[self.cluster.leader].machine.tunnels
 
     async def ask(self, action: str, **params: Any) -> Any:
+        """It accepts every loss, unless the test gives `accept`."""
+        if hasattr(declarations()[action], "accept"):
+            params.setdefault("accept", [each.value for each in LossCode])
         return await self.cluster.ask(await self.cluster.new_leader(), action, **params)
 
     async def tunnel(self, command: str, **params: Any) -> Any:

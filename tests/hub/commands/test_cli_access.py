@@ -9,7 +9,7 @@ from nefia.base.errors import Conflict
 from nefia.cli.hub.tunnel import access_output
 from nefia.cli.hub.tunnel.policy_file import PolicyFile
 from nefia.cli.output import note
-from tests.cli.fake_daemon import FakeDaemon, run
+from tests.cli.fake_daemon import FakeDaemon, losing, run
 from tests.hub.commands.answers import ADDED, DETAIL, sent
 
 WG0 = {"service": "wg0", "policy": {"default": "none"}}
@@ -28,31 +28,6 @@ def test_a_change_names_the_groups_that_reach_nothing(tmp_path):
     assert "The group staff has no rules, so its peers reach nothing." in said
     assert "stafff has no rules, so its peers and those without a group reach nothing." in said
     assert "printers" not in said
-
-
-@pytest.mark.parametrize(
-    ("command", "default", "answer", "cut_off", "is_sent"),
-    [
-        (("allow", "guests", "hub"), None, "n", "staff", False),
-        (("allow", "guests", "hub"), None, "y", "staff", True),
-        (("allow", "staff", "any"), None, "", "", True),
-        (("allow", "guests", "hub"), "none", "", "", True),
-        (("allow", "guests", "hub", "--yes"), None, "", "", True),
-        (("default", "any"), None, "n", "staff", False),
-    ],
-)
-def test_a_terminal_asks_before_the_first_rule_cuts_a_group_off(
-    tmp_path, monkeypatch, command, default, answer, cut_off, is_sent
-):
-    monkeypatch.setattr("os.isatty", lambda _: True)
-    groups = [{"group": "staff", "peers": 9, "rules": []}]
-    rules = WG0 | {"default": default, "ungrouped_peers": 0, "groups": groups}
-    result = {"access": rules, "changed": True, "in_effect": True}
-    changes = {"tunnel_access_allow": result, "tunnel_access_default": result}
-    with FakeDaemon(tmp_path, tunnel_access=rules, **changes) as fake:
-        said = " ".join(run("tunnel", "access", *command, stdin=answer).stderr.split())
-    assert (f"until they get rules too: {cut_off}" in said) == bool(cut_off)
-    assert (fake.requests[-1].action in changes) == is_sent
 
 
 RULE = "default: none\nrules:\n- group: staff\n  to: hub\n"
@@ -247,3 +222,12 @@ def test_a_list_that_is_assigned_again_says_that_its_options_come_too_late(tmp_p
     with FakeDaemon(tmp_path, person_assign_many={"results": [row]}):
         said = run("person", "assign-many", str(tmp_path / "list"), "--end-key").stderr
     assert "warning: the options do not apply to a," in said
+
+
+@pytest.mark.parametrize(("options", "exit_code"), [((), 5), (("--yes",), 0)])
+def test_a_file_that_cuts_a_group_off_needs_yes(tmp_path, options, exit_code):
+    (tmp_path / "access.yaml").write_text(RULE)
+    applied = losing("groups_cut_off", {"access": OF_0_9, "in_effect": True})
+    with FakeDaemon(tmp_path, tunnel_access=OF_0_9, tunnel_access_apply=applied):
+        result = run("tunnel", "access", "apply", str(tmp_path / "access.yaml"), *options)
+    assert result.exit_code == exit_code, result.stderr

@@ -94,11 +94,10 @@ def test_a_namesake_and_a_change_of_group_name_the_devices(tmp_path):
     assert "changed the group of these devices: laptop." in changed.stderr
 
 
-def test_a_person_is_renamed_and_deleted_only_with_yes(tmp_path):
+def test_a_person_is_renamed_and_deleted(tmp_path):
     with FakeDaemon(tmp_path, person_rename=DETAIL, person_delete=DETAIL) as fake:
         assert run("person", "rename", "Robert", "Bob", "--namesake").exit_code == 0
-        assert run("person", "delete", "Bob").exit_code != 0
-        assert "is deleted" in run("person", "delete", "Bob", "--yes").stdout
+        assert "is deleted" in run("person", "delete", "Bob").stdout
     renamed, deleted = (each.params for each in fake.requests)
     assert (renamed.who, renamed.name, renamed.is_namesake) == ("Robert", "Bob", True)
     assert deleted.who == "Bob"

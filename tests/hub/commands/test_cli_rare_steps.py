@@ -9,7 +9,14 @@ import pytest
 
 from nefia.api.hub import access
 from nefia.api.hub.tunnels import Handover
-from nefia.base.errors import Conflict, InvalidArgument, NoDaemon, NoLeader, Permission
+from nefia.base.errors import (
+    Conflict,
+    InvalidArgument,
+    LossNotAccepted,
+    NoDaemon,
+    NoLeader,
+    Permission,
+)
 from nefia.cli.hub import person_assign_many, person_move, probe, regrouping
 from nefia.cli.hub.probe import steps as probe_steps
 from nefia.cli.hub.setup import steps
@@ -99,8 +106,13 @@ def test_an_import_sets_a_default_only_if_wg_easy_has_restrictions(monkeypatch, 
 def test_a_script_replaces_the_hubs_key_only_with_yes(monkeypatch):
     stub(monkeypatch, replace_key, "send", "_pushed_file", "_read", "_write", "_consequences")
     stub(monkeypatch, replace_key, "_require_key_in_force", "config_to_push", "push_of")
-    assert "needs confirmation" in run("tunnel", "replace-key").stderr
+    stub(monkeypatch, replace_key, "_require_former_key", "_push_and_reseal")
+    refusal = LossNotAccepted("no", losses=[{"code": "hub_key", "message": "", "remedy": ""}])
+    replace_key.send.side_effect = [MagicMock(), refusal, MagicMock()]
+    assert "--yes" in run("tunnel", "replace-key").stderr
+    assert "--yes" in run("tunnel", "replace-key", "--resume").stderr
     replace_key._write.assert_not_called()
+    replace_key._push_and_reseal.assert_not_called()
 
 
 @pytest.mark.parametrize(
@@ -129,7 +141,6 @@ def test_setup_restricts_only_a_new_hub(monkeypatch, is_new_hub, had_routes, rou
 
 def test_a_dry_run_of_access_off_asks_nothing(tmp_path):
     with FakeDaemon(tmp_path, tunnel_access_off={"in_effect": True}) as daemon:
-        assert "needs confirmation" in run("tunnel", "access", "off").stderr
         result = run("tunnel", "access", "off", "--dry-run")
     assert result.exit_code == 0, result.stderr
     assert [each.params.dry_run for each in daemon.requests] == [True]

@@ -11,8 +11,7 @@ from msgspec.structs import replace
 from nefia.api.hub import access as api
 from nefia.api.values import MAX_PAGE_RECORDS
 from nefia.base.errors import NefiaError
-from nefia.base.text import listed
-from nefia.cli.confirmation import confirm
+from nefia.cli.confirmation import with_losses_confirmed
 from nefia.cli.field_options import field_option
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.hub.regrouping import dry_run_option
@@ -22,7 +21,6 @@ from nefia.cli.hub.tunnel.requests import require_in_effect
 from nefia.cli.options import changing, reading_state, yes_option
 from nefia.cli.output import line, note, show_data, write_data
 from nefia.client.admin_client import Answer
-from nefia.config.tunnel.peer_names import as_stored
 lazy from nefia.cli.formats import to_yaml
 lazy from nefia.cli.hub.tunnel.policy_file import PolicyFile, document
 
@@ -105,9 +103,7 @@ def allow(setup: Setup, /, port: tuple[str, ...] | None, yes: bool, **asked: Any
     if excluded == ():  # An empty variable in a script must not open the whole target.
         raise click.UsageError("--except is empty. Leave it out to open the whole target.")
     request = api.AccessAllow(ports=_ports(port), excluded=excluded or (), **asked)
-    if not yes:
-        _confirm_first_rule(setup, request, request.group)
-    _change(setup, request)
+    _switch(setup, request, yes=yes)
 
 
 @access.command()
@@ -139,10 +135,7 @@ def revoke(setup: Setup, /, port: tuple[str, ...] | None, **asked: Any) -> None:
 @pass_setup
 def default(setup: Setup, /, yes: bool, **asked: Any) -> None:
     """Set what peers without a group may reach: anything, nothing, or the same as a group."""
-    request = api.AccessSetDefault(**asked)
-    if not yes:
-        _confirm_first_rule(setup, request)
-    _change(setup, request)
+    _switch(setup, api.AccessSetDefault(**asked), yes=yes)
 
 
 @access.command()
@@ -153,9 +146,7 @@ def default(setup: Setup, /, yes: bool, **asked: Any) -> None:
 @pass_setup
 def off(setup: Setup, service: str, yes: bool, dry_run: bool) -> None:
     """Delete the whole policy, so that every peer reaches everything again."""
-    if not dry_run:
-        confirm("Delete all access rules, and let every peer reach everything?", yes=yes)
-    _change(setup, api.AccessOff(service=service, dry_run=dry_run))
+    _switch(setup, api.AccessOff(service=service, dry_run=dry_run), yes=yes)
 
 
 @access.command()
@@ -228,10 +219,11 @@ def export(setup: Setup, service: str) -> None:
     help="Refuse a file that moves or lacks a name which an exception or expectation guards.",
 )
 @service_option
+@yes_option
 @dry_run_option
 @changing
 @pass_setup
-def apply(setup: Setup, /, file: Path, **options: Any) -> None:
+def apply(setup: Setup, /, file: Path, yes: bool, **options: Any) -> None:
     """Replace the whole policy with FILE, in one commit.
 
     What the file lacks is deleted, expectations too. `nefia tunnel access export` shows its form.
@@ -242,7 +234,7 @@ def apply(setup: Setup, /, file: Path, **options: Any) -> None:
     if not setup.call(api.AccessShow(service=request.service)).version:
         request = replace(request, saved_at=0)  # A leader of 0.9 refuses the parameter.
     try:
-        _change(setup, request)
+        _switch(setup, request, yes=yes)
     except NefiaError as error:
         if place := source.place_of(error):
             error.message = f"{place}: {error.message}"
@@ -251,31 +243,22 @@ def apply(setup: Setup, /, file: Path, **options: Any) -> None:
         raise
 
 
-def _confirm_first_rule(
-    setup: Setup, request: api.AccessAllow | api.AccessSetDefault, group: str = ""
-) -> None:
-    """Ask before the first restriction cuts off the groups other than `group`."""
-    if request.dry_run:
-        return
-    rules = setup.answer(api.AccessShow(service=request.service)).result
-    is_refused = rules.ungrouped_peers and not request.default
-    others = [each.group for each in rules.groups if each.peers and each.group != as_stored(group)]
-    if rules.default is None and others and not is_refused:
-        note(
-            f"{rules.service} has no access rules yet. After this change, these groups reach "
-            f"nothing until they get rules too: {listed(others)}."
-        )
-        confirm("Cut these groups off?", yes=False)
-
-
 def _ports(given: tuple[str, ...] | None) -> tuple[str, ...]:
     if given == ():  # An empty variable in a script must not stand for all ports.
         raise click.UsageError("--port is empty. Leave it out for all protocols and ports.")
     return given or ()
 
 
+def _switch(setup: Setup, request: api.SwitchingChange, *, yes: bool) -> None:
+    question = "Change the rules all the same?"
+    _report(setup, request, with_losses_confirmed(setup.answer, request, question, yes=yes))
+
+
 def _change(setup: Setup, request: api.PolicyChange) -> None:
-    answer = setup.answer(request)
+    _report(setup, request, setup.answer(request))
+
+
+def _report(setup: Setup, request: api.PolicyChange, answer: Answer[api.AccessResult]) -> None:
     result = answer.result
     if result.effect:
         access_output.note_openings(result.effect)

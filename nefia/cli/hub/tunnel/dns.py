@@ -10,7 +10,7 @@ from nefia.api.hub import dns as api
 from nefia.api.hub.access import AccessAllow, AccessShow, is_name
 from nefia.api.hub.access_policy import WrittenRule
 from nefia.base.errors import InvalidArgument, NefiaError, ServiceFailed
-from nefia.cli.confirmation import confirm
+from nefia.cli.confirmation import with_losses_confirmed
 from nefia.cli.field_options import field_option
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.hub.tunnel.access_output import lines_for_file
@@ -194,13 +194,8 @@ def off(setup: Setup, service: str, yes: bool) -> None:
     A device whose file names the hub resolves no names until it has a new file. New files name the
     upstreams.
     """
-    before = setup.call(api.DnsShow(service))
-    if before.dns:
-        note(f"{_files(before)}. Such a device resolves no names until it has a new file.")
-        confirm(
-            "Switch the hub's DNS off, and delete its settings and the servers' names?", yes=yes
-        )
-    _show_result(setup.answer(api.DnsOff(service)).result)
+    question = "Switch the hub's DNS off all the same?"
+    _show_result(with_losses_confirmed(setup.call, api.DnsOff(service), question, yes=yes))
     check_name_servers(setup, service)
 
 

@@ -16,7 +16,7 @@ from msgspec import to_builtins
 from nefia.api.hub.lost_machine import KeyInUse, TunnelPrepareKey, TunnelReseal
 from nefia.base.atomic_files import write_atomically
 from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, Permission
-from nefia.cli.confirmation import confirm
+from nefia.cli.confirmation import confirm, with_losses_confirmed
 from nefia.cli.field_options import field_option
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup, with_retries
 from nefia.cli.hub.tunnel.options import service_option
@@ -59,9 +59,11 @@ def replace_key(setup: Setup, service: str, yes: bool, dry_run: bool, resume: bo
         note("This was a dry run, so nothing was changed.")
         show(in_use)
         return
-    confirm(f"Replace the key of {service}, and cut off all of its clients?", yes=yes)
-    if not resume:
-        send(setup, TunnelPrepareKey(service))
+    if resume:
+        confirm("Push these changes?", yes=yes)
+    else:
+        question = f"Replace the key of {service}?"
+        with_losses_confirmed(partial(send, setup), TunnelPrepareKey(service), question, yes=yes)
         _write(path, _with_new_key(_read(path)))
     try:
         _push_and_reseal(setup, config, service, path)
