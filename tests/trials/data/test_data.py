@@ -110,7 +110,8 @@ def test_a_service_changes_its_directory_by_the_guide(site):
 def test_the_printed_lines_work_with_any_path(site, pytestconfig):
     random = Random(pytestconfig.option.seed)
     leader = site.leader()
-    paths = ["/var/lib/" + "".join(random.sample("ab '\";&()#é!`", 13)) + "z" for _ in range(2)]
+    names = ["".join(random.sample("ab '\";&()#é!`", 13)) + "z" for _ in range(2)]
+    paths = [f"/var/lib/{names[0]}", f"/var/nas/{names[1]}"]
     leader.type(f"mkdir {shlex.join(paths)}")
     quoted = [path.replace("'", "''") for path in paths]
     service = f"name: odd, kind: command, run: [sleep, infinity], data: ['{quoted[0]}']"
