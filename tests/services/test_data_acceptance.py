@@ -306,6 +306,7 @@ class TestAShareIsProven:
     async def test_no_option_makes_a_local_directory_a_share(self, site, options, down):
         site.down = down
         site.n1.disk.is_mounted = False
+        site.n1.disk.at(UPLOADS).content = (1,)
         said = await refusal(site.n1.accept(UPLOADS, volumes=[UPLOADS], **options))
         assert f"{UPLOADS} is no share" in said
         assert "cp -a" in said

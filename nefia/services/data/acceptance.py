@@ -144,9 +144,6 @@ class Acceptance:
                     hint="it has a /tmp and a /var/tmp of its own; keep the data elsewhere",
                 )
             known = self._keeper.record_of(place.path)
-            if place.is_shared:
-                may_be_alone = accepts_loss or place.path in volumes
-                await self._other_copies.require_share(place, token, may_be_alone=may_be_alone)
             is_new_copy = place.path in copies and (known is None or known.is_void)
             if accepts_loss or is_new_copy:
                 continue
@@ -157,6 +154,9 @@ class Acceptance:
             if is_declared and epoch_of(node.term) > 0:
                 raise _loss(f"a recovery may have lost the record of {place.path}")
             first.append(place)
+        for place in (each for each in places if each.is_shared):
+            may_be_alone = accepts_loss or place.path in volumes
+            await self._other_copies.require_share(place, token, may_be_alone=may_be_alone)
         if not holder:
             await self._require_no_other_data(first, token, layout)
         user = caller_user()

@@ -102,8 +102,8 @@ class OtherCopies:
             found.append(f"a file that was put there did not show on {listed(without_token)}")
         if silent:
             found.append(f"{listed(silent)} could not be asked")
-        cure = "mount the share on every server, and run this again"
-        if is_own:
+        cure = "mount the share on every server, with this directory in it, and run this again"
+        if is_own and await self._disk.has_files(place.path):
             cure = (
                 "a mount would hide its files, so first move them aside. Then mount the share on "
                 "every server, copy them there with cp -a, and run this again"
