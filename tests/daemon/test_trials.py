@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from nefia.api.history import ConditionBegan
-from nefia.base.errors import EXIT_REVERTED, EXIT_UNKNOWN_OUTCOME
+from nefia.base.errors import EXIT_REVERTED
 from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.node.replication.replica import Replica
 from nefia.provisioning.push.judge import STEADY_SECONDS
@@ -302,11 +302,11 @@ async def test_a_version_is_not_good_until_its_stopped_service_has_run():
         leader, standby, _ = site.members
         await leader.ask("service_stop", name="web")
         pushed = await site.deploy(standby, "good 2")
-        assert pushed.exit_code == EXIT_UNKNOWN_OUTCOME
+        assert pushed.exit_code == 0
         assert "nefia service start web" in pushed.stderr
         await trio.sleep(2 * STEADY_SECONDS)
         assert await site.results(standby) == {1: "good", 2: "untried"}
-        assert (await site.config(standby, "push", "--yes")).exit_code == EXIT_UNKNOWN_OUTCOME
+        assert (await site.config(standby, "push", "--yes")).exit_code == 0
 
         await leader.ask("service_start", name="web")
         assert (await site.config(standby, "push", "--yes")).exit_code == 0
@@ -319,7 +319,7 @@ async def test_a_bad_start_goes_back_past_all_versions_that_have_never_run():
         leader, standby, _ = site.members
         await leader.ask("service_stop", name="web")
         for script in ("exits 2", "exits 3"):
-            assert (await site.deploy(standby, script)).exit_code == EXIT_UNKNOWN_OUTCOME
+            assert (await site.deploy(standby, script)).exit_code == 0
 
         await leader.ask("service_start", name="web")
         await soon(lambda: site.serving() == FIRST)

@@ -67,16 +67,12 @@ def await_good(setup: Setup, version: int) -> bool:
 
 
 def _report_stopped(version: int, stopped: Sequence[str], *, has_run: bool) -> None:
-    """Raise OutcomeUnknown if none of the changed services has run."""
-    why = f"an operator has stopped {listed(stopped)}"
-    start = f"nefia service start {stopped[0]}"
-    if not has_run:
-        raise OutcomeUnknown(
-            f"version {version} is installed, but has not run, since {why}",
-            changed=True,
-            hint=f"to try it, run {start}",
-        )
-    note(f"Version {version} serves, but is only partly tried, since {why}. Next: {start}.")
+    """This is no failure: a script that stops, pushes and starts must get to its start."""
+    fate = "serves, but is only partly tried" if has_run else "is installed, but has not run"
+    note(
+        f"Version {version} {fate}, since an operator has stopped {listed(stopped)}. "
+        f"Next: nefia service start {stopped[0]}."
+    )
 
 
 def report_failure(setup: Setup, trial: VersionTrial, *, changed: bool = True) -> NoReturn:

@@ -50,7 +50,7 @@ def share(machine):
 def share_what_is_pinned(holder):
     for server in SERVERS:
         holder.type(f"nefia service stop {server.name}")
-    _put_on_share(holder, evolve(ACCEPT, text=f"{ACCEPT.text.rstrip()} || test $? = 7"))
+    _put_on_share(holder, ACCEPT)
     for server in SERVERS:
         holder.type(f"nefia service start {server.name}")
 

@@ -76,14 +76,14 @@ def test_a_push_disturbs_no_other_service(site: Site, hub: ManualHub):
 
 
 def test_a_push_repairs_a_broken_service(site: Site, hub: ManualHub, timeouts):
-    """Followers push the repair and the removal of a service that all nodes have given up on."""
+    """Followers push the repair and the removal of a service that no node can start."""
     hub.form(timeouts, SERVICES + SECOND_IP)
 
-    def push_first(machine: NspawnMachine, keys: str, *, fails: bool = False) -> None:
-        """Push a first service with these keys, or its removal."""
+    def push_last(machine: NspawnMachine, keys: str, *, fails: bool = False) -> None:
+        """Push a last service with these keys, or its removal."""
         text = re.sub(r".*name: bad.*\n", "", (machine.root / YAML).read_text())
-        added = f"\\1- {{name: bad, kind: hook, {keys}}}\n" if keys else ""
-        machine.write(YAML, re.sub(r"( *)- name: hub-address", added + r"\g<0>", text))
+        added = f"  - {{name: bad, kind: hook, {keys}}}\n" if keys else ""
+        machine.write(YAML, text + added)
         machine.type(f"{PUSH} --no-revert", fails=fails)
 
     def all_have_given_up() -> bool:
@@ -92,27 +92,26 @@ def test_a_push_repairs_a_broken_service(site: Site, hub: ManualHub, timeouts):
 
     for remedy, is_stopped in (("on_promote: [/bin/true]", False), ("", False), ("", True)):
         leader = site.healthy()
-        push_first(leader, "on_promote: [/bin/false]", fails=True)
+        push_last(leader, "on_promote: [/bin/false]", fails=True)
         assert site.leader() is leader
         assert hub.answers()
         leader.type("nefia cluster transfer-leader")
-        at_leisure(all_have_given_up, "all nodes have given up")
+        at_leisure(hub.answers, "the hub answers beside the failed version's service")
         leader = site.leader()
         if is_stopped:
             leader.type("nefia service stop bad")
-            at_leisure(hub.answers, "the hub answers")
         pusher = site.others(leader)[0]
         term = leader.status()["term"]
-        push_first(pusher, remedy)
+        push_last(pusher, remedy)
         site.healthy()
         pusher.type("nefia cluster history --limit 12")
         assert leader.status()["term"] == term
 
-    # The first service breaks on all nodes, and the hub behind it comes back by itself.
+    # The service breaks on all nodes, and the hub comes back by itself.
     for machine in site.powered:
         machine.type("touch /run/ok")
     checked = "check: [test, -e, /run/ok], check_interval: 200ms, start_timeout: 1s"
-    push_first(pusher, f"on_promote: [/bin/true], {checked}")
+    push_last(pusher, f"on_promote: [/bin/true], {checked}")
     for machine in site.powered:
         machine.type("rm /run/ok")
     at_leisure(lambda: all_have_given_up() and hub.answers(), "the hub answers")
@@ -121,7 +120,7 @@ def test_a_push_repairs_a_broken_service(site: Site, hub: ManualHub, timeouts):
     leader.type("touch /run/ok")
     at_leisure(leader.runs_services, "the service is back")
     # The others would stay suspect for minutes, unless their configuration changed.
-    push_first(pusher, "")
+    push_last(pusher, "")
     site.healthy()
 
 

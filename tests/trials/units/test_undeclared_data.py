@@ -88,7 +88,7 @@ def test_no_planned_step_leaves_a_database_behind_and_the_remedy_works(site):
     first.type(f"nefia service stop influx && cp -a {OWN} /var/nas/")
     first.type(f"sed -i s,{OWN},{SHARE}, {CONF}")
     configure(site, ON_SHARE)
-    first.type(f"{PUSH}; test $? = 7 && nefia service start influx")
+    first.type(f"{PUSH} && nefia service start influx")
     await_row(first)
     time.sleep(3 * LOOK_SECONDS)
     first.type(move)
