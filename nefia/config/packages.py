@@ -32,6 +32,12 @@ class Package:
     installed: tuple[tuple[str, str], ...] = ()
     """The path and the MD5 sum of each file that any package has put there."""
 
+    @property
+    def directory_names(self) -> set[str]:
+        """The names that its other directories may have. bind9 has /etc/bind and /var/lib/bind."""
+        paths = map(PurePath, self.configuration)
+        return {*self.names, *(each.name for each in paths if each.parent == ETC)}
+
 
 def package_of(unit: str) -> Package:
     try:

@@ -10,6 +10,7 @@ import pytest
 from nefia.base.errors import InvalidConfiguration
 from nefia.config import load, units
 from nefia.config.files.data import DataRules
+from nefia.config.packages import Package
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.config.validation import unit_data
 from nefia.config.validation.findings import Finding
@@ -82,6 +83,7 @@ def test_a_further_check_is_reported_with_the_missing_key(node):
             ["/var/lib/redis"],
         ),
         ("redis-server.service", {}, ["/var/lib/redis"]),
+        ("named.service", {}, ["/var/lib/bind"]),
         ("mariadb.service", {"User": "mysql"}, ["/var/lib/mysql"]),
         ("web.service", {"User": "caddy"}, ["/srv/caddy"]),
         ("kea.service", {"StateDirectory": "kea"}, ["/var/lib/kea"]),
@@ -94,6 +96,9 @@ def test_the_directories_that_look_like_data(shown, monkeypatch, unit, propertie
 
     present = ["/var/lib/postgresql/15/main", "/var/lib/redis", "/var/lib/mysql", "/srv/caddy"]
     present += ["/etc/postgresql/15/main", "/etc/redis", "/var/log/redis", "/var/tmp"]
+    present += ["/var/lib/bind"]
+    packages = {"named.service": Package(frozenset({"bind9"}), ("/etc/bind", "/etc/default/named"))}
+    monkeypatch.setattr(unit_data, "package_of", lambda unit: packages.get(unit, Package()))
     monkeypatch.setattr(pwd, "getpwnam", getpwnam)
     monkeypatch.setattr(
         "os.path.isdir", lambda path: any(Path(it).is_relative_to(path) for it in present)

@@ -1,6 +1,7 @@
 """A unit that writes outside its declared directories has a fault for as long as it does."""
 
 import os
+import shutil
 import time
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
@@ -135,40 +136,82 @@ class TestAUnitThatOnlySaves:
 
     async def test_what_it_saves_at_its_stop_counts_until_it_starts_with_other_files(self):
         self.save()
-        self.writes.starts("first")
+        self.writes.starts({"unit": "first"})
         assert await self.found() == []
         assert await self.writes.needs_a_stop()
 
         self.save()
         self.writes.has_ended(is_clean=True)
         assert await self.found() == [str(self.own)]
-        self.writes.starts("first")
+        self.writes.starts({"unit": "first"})
         assert await self.found() == [str(self.own)]
         assert not await self.writes.needs_a_stop()
 
         self.save()
         self.writes.has_ended(is_clean=True)
-        self.writes.starts("corrected")
+        self.writes.starts({"unit": "corrected"})
         assert await self.found() == []
 
-    async def test_a_crash_shows_nothing_and_a_change_between_two_runs_does_not_count(self):
-        self.writes.starts("first")
+    async def test_a_crash_shows_nothing(self):
+        self.writes.starts({"unit": "first"})
         self.writes.has_ended(is_clean=False)
-        self.save()
-        self.writes.starts("first")
+        self.writes.starts({"unit": "first"})
         assert await self.found() == []
         assert await self.writes.needs_a_stop()
 
+    @pytest.mark.parametrize(
+        ("steps", "counts"),
+        [
+            ("configure save", True),
+            ("configure save copy accept", True),
+            ("configure save copy save", True),
+            ("save copy configure", False),
+            ("configure save work_on_share", False),
+        ],
+    )
+    async def test_what_it_has_saved_before_this_daemon_started_it(self, tmp_path, steps, counts):
+        """Radicale's data was copied to the share, but its configuration was never changed."""
+        share, settings = tmp_path / "nas", tmp_path / "mq.conf"
+        share.mkdir()
+        saved = self.own / "mosquitto.db"
+        act = {
+            "configure": lambda: settings.write_text("1"),
+            "save": lambda: saved.write_text("1"),
+            "copy": lambda: shutil.copy2(saved, share),
+            "accept": lambda: (share / f".nefia-{'0' * 32}").write_text("1"),
+            "work_on_share": lambda: (share / "rows").write_text("1"),
+        }
+        for step in steps.split():
+            act[step]()
+            time.sleep(0.02)  # noqa: ASYNC251 - a file's times advance by the kernel's tick
+        self.now = time.time()
+        self.config = evolve(self.config, shared_data=(str(share),))
+        self.writes.starts({str(settings): "digest"})
+        assert bool(await self.found()) == counts
+
+        self.config = evolve(self.config, shared_data=(), accept_local_data=())
+        assert await self.found() == []
+
+    async def test_a_directory_may_bear_the_name_of_the_packages_in_etc(self, monkeypatch):
+        """named.service of the package bind9 has /etc/bind and /var/lib/bind."""
+        self.config = evolve(self.config, unit="named.service", shared_data=())
+        self.writes.starts({"unit": "first"})
+        self.save()
+        assert await self.found() == []
+        package = Package(frozenset({"bind9"}), (f"/etc/{self.own.name}",))
+        monkeypatch.setattr(saved_files, "package_of", lambda _: package)
+        assert await self.found() == [str(self.own)]
+
     @pytest.mark.parametrize(("name", "text"), [("lock", ""), ("__pycache__/a.pyc", "17")])
     async def test_what_is_no_data_does_not_count(self, name, text):
-        self.writes.starts("first")
+        self.writes.starts({"unit": "first"})
         self.save(name, text)
         assert await self.found() == []
 
     @pytest.mark.parametrize("below", ["", "/inner"])
     async def test_nor_does_what_any_service_declares(self, guard, below):
         guard.configured = [evolve(INFLUX, accept_local_data=(f"{self.own}{below}",))]
-        self.writes.starts("first")
+        self.writes.starts({"unit": "first"})
         self.save("inner/rows")
         assert await self.found() == []
         assert await self.writes.needs_a_stop() == bool(below)
@@ -176,7 +219,7 @@ class TestAUnitThatOnlySaves:
     async def test_nor_the_former_home_of_a_database_that_is_at_work_on_its_share(self, guard):
         on_share = OpenFile(b"/nas/mq/rows", b"/nas/mq")
         guard.open_files.side_effect = lambda _, but: () if "/nas/mq" in but else (on_share,)
-        self.writes.starts("first")
+        self.writes.starts({"unit": "first"})
         self.save(".psql_history")
         assert await self.found() == []
         assert not await self.writes.needs_a_stop()
@@ -185,14 +228,14 @@ class TestAUnitThatOnlySaves:
     async def test_nor_a_directory_that_another_instance_uses_too(self, sibling):
         self.config = evolve(self.config, unit="mosquitto@shop.service")
         self.shown["ActiveState"] = sibling
-        self.writes.starts("first")
+        self.writes.starts({"unit": "first"})
         self.save()
         assert bool(await self.found()) == (sibling == "inactive")
 
     @pytest.mark.parametrize("key", ["StateDirectory", "ReadWritePaths"])
     async def test_a_unit_may_name_its_directory(self, key):
         self.config = evolve(self.config, unit="broker.service")
-        self.writes.starts("first")
+        self.writes.starts({"unit": "first"})
         self.save()
         assert await self.found() == []
         self.shown[key] = self.own.name if key == "StateDirectory" else f"-{self.own} /srv"

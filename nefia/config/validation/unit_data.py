@@ -13,6 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from nefia.config import units
+from nefia.config.packages import package_of
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.config.schema.top_level import Config
 from nefia.config.validation.data import no_data_key
@@ -42,12 +43,13 @@ def likely_directories(unit: str) -> list[str]:
 
 
 def _named_by(unit: str, shown: units.Shown) -> Iterator[Path]:
-    """Yield the paths that a unit names, and those that bear its name or its user's."""
+    """Yield the paths that a unit names, or that bear its name, its package's or its user's."""
     for key in _PATH_KEYS:
         yield from (Path(each.lstrip("!+-")) for each in units.words(shown[key]))
     name = unit.removesuffix(".service").partition("@")[0]
     yield STATE / name
     yield STATE / re.split(r"[-_.]", name)[0]
+    yield from (STATE / each for each in package_of(unit).directory_names)
     if user := shown["User"]:
         yield STATE / user
         with suppress(KeyError):

@@ -60,6 +60,10 @@ def token_file(token: str) -> str:
     return f".nefia-{token}"
 
 
+def is_token_file(name: str) -> bool:
+    return _TOKEN_FILE.fullmatch(name) is not None
+
+
 @contextmanager
 def _opened(path: str, flags: int, directory: int | None = None) -> Iterator[int]:
     descriptor = os.open(path, flags, 0o444, dir_fd=directory)
@@ -257,7 +261,7 @@ def _entries(path: str) -> Iterator[tuple[str, tuple[int, str], os.stat_result]]
             directories.sort(key=os.fsencode)
             for name in sorted([*directories, *files], key=os.fsencode):
                 found = os.lstat(name, dir_fd=directory)
-                is_token = below == "." and _TOKEN_FILE.fullmatch(name)
+                is_token = below == "." and is_token_file(name)
                 if not (is_token or stat.S_ISSOCK(found.st_mode)):
                     yield f"{below}/{name}", (directory, name), found
 

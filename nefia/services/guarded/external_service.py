@@ -447,7 +447,7 @@ class UnitService(ExternalService[SystemdConfig]):
         began = self._guard.now()
         triggers, is_oneshot = await self._guard.units.prepare(self.config.unit)
         code = await self._read(unit_digests, self.config, self._guard.configured)
-        self._writes.starts((self._files, code))
+        self._writes.starts({**self._files, **code})
         error = await super()._start(replace(start, triggers=triggers, is_oneshot=is_oneshot))
         # systemctl reports success for a start that a condition has skipped.
         error = error or (await systemd_units.why_ended(self.config.unit))[0]

@@ -3,32 +3,26 @@
 mosquitto opens its database only to save it, so no look at its open files would find that.
 """
 
+import math
 import os
+import stat
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 
-from attrs import frozen
-
 from nefia.config import units
 from nefia.config.compared import OF_INSTALLER, real_paths
 from nefia.config.packages import package_of
+from nefia.config.schema.systemd import SystemdConfig
 from nefia.config.validation.unit_data import STATE
+from nefia.services.data.directories import is_token_file
 
 LASTING = (STATE, Path("/var/spool"))
 """Elsewhere, as in /srv and /opt, a changed file may just as well be somebody's deployment."""
 MAX_ENTRIES = 5000
 """The most that are looked at below one directory, from the top down."""
-
-
-@frozen
-class Run:
-    """The time from a unit's start to its stop, by the wall clock."""
-
-    began: float
-    ended: float
 
 
 def state_directories(unit: str, allowed: Sequence[str]) -> list[str]:
@@ -39,7 +33,7 @@ def state_directories(unit: str, allowed: Sequence[str]) -> list[str]:
     name, is_instance, _ = unit.removesuffix(".service").partition("@")
     if is_instance and _has_siblings(unit, name):
         return []
-    named = {STATE / each for each in (name, *package_of(unit).names)}
+    named = {STATE / each for each in (name, *package_of(unit).directory_names)}
     for shown in units.show_recent(unit, "StateDirectory", "ReadWritePaths", "WorkingDirectory"):
         named |= {STATE / each for each in units.words(shown["StateDirectory"])}
         paths = units.words(f"{shown['ReadWritePaths']} {shown['WorkingDirectory']}")
@@ -57,27 +51,44 @@ def _has_siblings(unit: str, name: str) -> bool:
 
 
 def saved_in(
-    directories: Iterable[str], allowed: Sequence[str], runs: Sequence[Run]
+    directories: Iterable[str], allowed: Sequence[str], since: float
 ) -> dict[bytes, bytes]:
-    """Return for each directory a file, if any, that was last written during one of the runs."""
+    """Return for each directory a file, if any, that was last written at `since` or later."""
     tops = real_paths(allowed)
     found = {}
     for directory in directories:
-        for entry in islice(_entries(os.path.realpath(directory), tops), MAX_ENTRIES):
-            if _was_saved(entry, runs):
-                found[os.fsencode(directory)] = os.fsencode(entry.path)
-                break
+        if saved := next((path for path, at in _saves(directory, tops) if at >= since), None):
+            found[os.fsencode(directory)] = os.fsencode(saved)
     return found
 
 
-def _was_saved(entry: os.DirEntry[str], runs: Sequence[Run]) -> bool:
-    with suppress(OSError):
-        file = entry.stat(follow_symlinks=False)
-        # A copy may bring any time of modification along, and `chown` sets only the other time.
-        written = min(file.st_mtime, file.st_ctime)
-        if entry.is_file(follow_symlinks=False) and file.st_size > 0:
-            return any(each.began <= written <= each.ended for each in runs)
-    return False
+def last_change(config: SystemdConfig, code: Iterable[str]) -> float:
+    """Return when the unit last got other settings here, or last saved in its `data` or share.
+
+    What it has saved elsewhere before that may be from a former life. A newer file shows where it
+    saves today, also if that was before the push, or before the daemon's start.
+    """
+    settings = {*code, *config.all_files, *package_of(config.unit).configuration}
+    times = [at for path in settings if os.path.isabs(path) for at in _changes(path)]
+    for directory in (*config.declared.data, *config.declared.shared_data):
+        times += (at for _, at in _saves(directory, frozenset()))
+    return max(times, default=math.inf)
+
+
+def _changes(top: str) -> Iterator[float]:
+    for path in (top, *islice(_entries(top, frozenset()), MAX_ENTRIES)):
+        with suppress(OSError):
+            yield os.lstat(path).st_ctime
+
+
+def _saves(directory: str, allowed: frozenset[str]) -> Iterator[tuple[str, float]]:
+    """Yield each file with content, and the time of its last write."""
+    for entry in islice(_entries(os.path.realpath(directory), allowed), MAX_ENTRIES):
+        with suppress(OSError):
+            file = entry.stat(follow_symlinks=False)
+            if stat.S_ISREG(file.st_mode) and file.st_size > 0 and not is_token_file(entry.name):
+                # A copy may bring any mtime along, and `chown` sets only the ctime.
+                yield entry.path, min(file.st_mtime, file.st_ctime)
 
 
 def _entries(top: str, allowed: frozenset[str]) -> Iterator[os.DirEntry[str]]:

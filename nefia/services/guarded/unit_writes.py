@@ -14,13 +14,11 @@ would lose the very data of a program that saves only at its stop.
 
 import math
 import time
-from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Protocol
 
 import trio
-from attrs import evolve
 
 from nefia.api.remarks.data import DataUndeclared
 from nefia.base.errors import GuardLost
@@ -32,7 +30,6 @@ from nefia.config.schema.systemd import SystemdConfig
 from nefia.guard.ipc import GuardMessageMalformed, OpenFile
 from nefia.guard.sandbox import MAIL_SPOOLS
 from nefia.services.guarded import saved_files
-from nefia.services.guarded.saved_files import Run
 
 LOOK_SECONDS = 2.0
 """The pause between two looks. The trial of a push has time for several."""
@@ -42,7 +39,6 @@ REST_FACTOR = 50
 LONGEST_REST_SECONDS = 60.0
 """A look at a unit with many descriptors is followed by a pause that many times as long."""
 MAX_PATH_CHARACTERS = 200
-MAX_RUNS = 16
 NO_DATA = (*SCRATCH, *MAIL_SPOOLS)
 
 
@@ -61,28 +57,24 @@ class UnitWrites:
         self.fault: DataUndeclared | None = None
         self._guard = guard
         self._config = config
-        self._code: object = None
-        """The digests of the unit's files at its last start."""
-        self._runs: deque[Run] = deque(maxlen=MAX_RUNS)
-        """Its last runs with those files. What it has saved with other files proves nothing."""
+        self._code: Mapping[str, object] = {}
+        """The digests of the unit's files at its last start, by their paths."""
+        self._started_at = math.inf
+        """The time of day of its first start with those files."""
         self._holds_its_data = False
-        """In one of these runs, it has held a file open for writing in a declared directory."""
+        """Since then, it has held a file open for writing in a declared directory."""
         self._has_stopped = False
         """It has had a planned stop under its present keys, at which it would have saved."""
         self._threads = trio.CapacityLimiter(1)
 
-    def starts(self, code: object) -> None:
-        self.has_ended(is_clean=False)
-        if code != self._code:
+    def starts(self, code: Mapping[str, object]) -> None:
+        if code != self._code or self._started_at == math.inf:
             self._code = code
-            self._runs.clear()
+            self._started_at = time.time()
             self._holds_its_data = False
-        self._runs.append(Run(time.time(), math.inf))
 
     def has_ended(self, *, is_clean: bool) -> None:
-        if self._runs and self._runs[-1].ended == math.inf:
-            self._runs[-1] = evolve(self._runs[-1], ended=time.time())
-            self._has_stopped |= is_clean
+        self._has_stopped |= is_clean and self._started_at < math.inf
 
     async def needs_a_stop(self) -> bool:
         """Return whether only a stop would show that it saves in an undeclared directory."""
@@ -125,8 +117,15 @@ class UnitWrites:
             return found
         if not (directories := await self._doubtful_directories()):
             return {}
-        arguments = directories, self._of_any_service(), [*self._runs]
-        return await in_thread(saved_files.saved_in, *arguments, limiter=self._threads)
+        return await in_thread(self._saved_in, directories, limiter=self._threads)
+
+    def _saved_in(self, directories: list[str]) -> dict[bytes, bytes]:
+        """Blocks. A unit without data may have old files from its package's installation."""
+        config = self._config()
+        since = self._started_at
+        if config.declared.data or config.declared.shared_data:
+            since = min(since, saved_files.last_change(config, self._code))
+        return saved_files.saved_in(directories, self._of_any_service(), since)
 
     async def _open_files(self, but: Sequence[str]) -> dict[bytes, bytes]:
         config = self._config()
@@ -139,7 +138,7 @@ class UnitWrites:
         There are none for a database that is seen at work elsewhere. Its former directory is often
         its user's home, where psql keeps its history.
         """
-        if self._holds_its_data or not self._runs:
+        if self._holds_its_data or self._started_at == math.inf:
             return []
         arguments = self._config().unit, self._of_any_service()
         found = await in_thread(saved_files.state_directories, *arguments, limiter=self._threads)
