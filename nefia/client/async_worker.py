@@ -156,7 +156,10 @@ class _Run:
         except BaseException as error:
             if os.getpid() != self._pid:
                 raise  # A child that the task has forked must end, and not become a second worker.
-            if self._loop.is_cancelled() or self._worker._ends_the_program(error):
+            # A task of asyncio counts as cancelled even if it has only cancelled itself, as some
+            # timeouts do. Its ordinary errors must not end the worker.
+            is_cancelled = self._loop.is_cancelled() and not isinstance(error, Exception)
+            if is_cancelled or self._worker._ends_the_program(error):
                 self._courier.finish(held, interrupted(task, error))
                 raise
             self._courier.finish(held, failed(task, error))

@@ -156,6 +156,25 @@ async def test_a_task_past_its_time_limit_is_ended_alone(daemon):
     assert "time limit" in daemon.tasks()[0].error
 
 
+def test_an_asyncio_task_that_cancels_itself_fails_only_its_attempt(daemon):
+    """This is how async-timeout 4.0.2 and many programs make a timeout."""
+
+    async def do(task, lease):
+        if task.payload == 0:
+            asyncio.current_task().cancel()
+            try:
+                await asyncio.Event().wait()
+            except asyncio.CancelledError:
+                raise TimeoutError from None
+
+    async def main():
+        async with working(daemon, do):
+            await reach(daemon, [FAILED_ONCE, DONE])
+
+    daemon.push(range(2))
+    asyncio.run(main())
+
+
 def test_an_asyncio_task_may_await_its_clean_up(daemon):
     cleaned_up = []
 
