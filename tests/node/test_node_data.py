@@ -10,6 +10,7 @@ import pytest
 import trio
 from attrs import evolve
 
+from nefia.api.remarks import causes
 from nefia.api.remarks.data import DataUndeclared
 from nefia.base.errors import InvalidConfiguration, NefiaError
 from nefia.config.data_places import Place
@@ -428,6 +429,38 @@ async def test_a_switchover_is_called_off_if_the_stop_has_saved_undeclared_data(
         assert starts_of_files(shared) == ["n1", "n1"]
         assert not shared.up["n1"].node.member_health.placement.passed_over
         await shared.ask("n1", "transfer_leader", to="n2", force=True)
+    await holds(shared, {"files": "n2"}, seconds=0)
+
+
+async def test_a_priority_does_not_make_the_switchover_that_was_called_off(shared):
+    await shared.ask("n1", "transfer_leader", to="n2")
+    await holds(shared, {"files": "n2"}, seconds=1)
+    shared.up["n1"].node.member_health.update(priority=90)
+    fault = DataUndeclared("files", ("/var/lib/files",), "/var/lib/files/rows", (UPLOADS,))
+
+    async def saved_at_the_stop():
+        return None if shared.running() else fault
+
+    with patch.object(shared.up["n2"].node.services, "undeclared_data", saved_at_the_stop):
+        await refusal(shared.ask("n2", "transfer_leader", to="n1"))
+        await holds(shared, {"files": "n2"}, seconds=45)
+
+
+async def test_a_node_that_loses_the_lead_does_not_say_that_the_services_stay(shared):
+    fault = DataUndeclared("files", ("/var/lib/files",), "/var/lib/files/rows", (UPLOADS,))
+    node = shared.up["n1"].node
+
+    async def saved_and_deposed():
+        if shared.running():
+            return None
+        node.replica.resign(causes.TransferFailed(), "n2")
+        await shared.until(lambda: node.leader_id == "n2", 3)
+        return fault
+
+    with patch.object(node.services, "undeclared_data", saved_and_deposed):
+        said = await refusal(shared.ask("n1", "transfer_leader", to="n2"))
+    assert "/var/lib/files" in said
+    assert "no longer leads" in said
     await holds(shared, {"files": "n2"}, seconds=0)
 
 

@@ -169,6 +169,7 @@ class LeadershipTransfer:
                     check_began = asked
                     target, enough = await check()
             self.replica.require_leader()
+            term = raft.term
             recorded = self.clock.now()
             phases["record_ms"] = _milliseconds(recorded - asked)
             self.note_reason(cause)
@@ -177,7 +178,7 @@ class LeadershipTransfer:
             async with services_stopped(self.replica, self.services(), str(cause), to):
                 phases["stop_ms"] = _milliseconds(self.clock.now() - recorded)
                 if saved := await self.undeclared_data() if stays_with_data else None:
-                    await self._lead_again()
+                    await self._lead_again(term, saved)
                 else:
                     to = to or self._successor(enough) or target
                     phases |= await self._run_transfer(to, extra_seconds, leaves=leaves)
@@ -198,12 +199,26 @@ class LeadershipTransfer:
             return await self.services().undeclared_data()
         return None
 
-    async def _lead_again(self) -> None:
-        """After a planned stop, the services start only in another term."""
+    async def _lead_again(self, term: int, saved: DataUndeclared) -> None:
+        """After a planned stop in `term`, the services start only in a later one.
+
+        Raises CannotServe unless this node leads then.
+        """
         raft = self.replica.raft
-        is_elected = partial(self._is_elected_after, raft.term)
-        self.replica.post(lambda now: raft.lead_again(now, causes.TransferFailed()))
-        await self.replica.until(is_elected, TRANSFER_SECONDS)
+
+        def campaign(now: float) -> None:
+            if raft.term == term:  # Otherwise the services may be running again already.
+                raft.lead_again(now, causes.TransferFailed())
+
+        self.replica.post(campaign)
+        await self.replica.until(partial(self._is_elected_after, term), TRANSFER_SECONDS)
+        if raft.leader is None:
+            raise CannotServe(
+                f"{raft.node_id} no longer leads, so the services may start without files that "
+                f"they have saved here: {saved}",
+                hint="see nefia cluster status",
+                reason="pinned_data",
+            )
 
     async def require_successor(
         self, to: str | None, *, able: bool, force: bool = False, patience: float = 0.0

@@ -62,12 +62,14 @@ class PlacementRequests:
         if not force:
             await self._require_declared_data()
             to = await self.require_same_code(to)
-        has_chosen = False
+        undo: list[Remember] = []
 
         async def on_chosen(target: str) -> None:
             """Until the jobs have ended, nothing is recorded that `cancel_transfer` must undo."""
-            nonlocal has_chosen
-            has_chosen = True
+            if target in self._health.placement.passed_over:
+                # Otherwise its priority would soon make the move that has been called off.
+                undo.append(Remember(PASSED_OVER, target, YES))
+            undo.append(Remember(PASSED_OVER, node_id, ""))
             await self._records.write(Remember(PASSED_OVER, node_id, YES))
             await self._forgive(target)
 
@@ -77,8 +79,7 @@ class PlacementRequests:
                 to, cause, on_chosen=on_chosen, force=force, stays_with_data=not force
             )
         except NefiaError:
-            if has_chosen:
-                await self._records.write(Remember(PASSED_OVER, node_id, ""))
+            await self._records.write(*undo)
             raise
         except trio.Cancelled:
             if self._transfers.services().are_jobs_finishing:
