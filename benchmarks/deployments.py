@@ -33,6 +33,8 @@ from tests.trials.deployments import small_service
 from tests.trials.deployments.servers import PUSH_SECONDS, Server, page_at, three_servers
 from tests.waiting import until
 
+LIMIT_SECONDS = 220
+"""It leaves out the rounds that would end later."""
 PORT = 8000
 MEAN_FILE_BYTES = 4000
 FILES_PER_DIRECTORY = 10
@@ -159,6 +161,7 @@ class Deployer:
             self._push(standby, exit_code=EXIT_REVERTED)
         with noting_silence(self._client, self.times["downtime of a restart"]):
             leader.ok("service", "restart", "web")
+            self._site.serving()
 
 
 def lost_leases(site: Site) -> int:
@@ -171,15 +174,21 @@ def main() -> None:
     parser.add_argument("--files", type=positive, default=10_000)
     parser.add_argument("--patient", action="store_true", help="long timeouts, for a busy machine")
     options = parser.parse_args()
+    deadline = time.monotonic() + LIMIT_SECONDS
     with three_servers(PATIENT if options.patient else {}) as site:
         lapses = -lost_leases(site)
         deployer = Deployer(site, options.files)
         for _ in range(options.rounds):
+            began = time.monotonic()
             deployer.measure_round()
+            round_seconds = time.monotonic() - began
+            if time.monotonic() + round_seconds > deadline:
+                break
         lapses += lost_leases(site)
     rows = [[name, summary(seconds)] for name, seconds in sorted(deployer.times.items())]
     print(table(["", "median / worst"], rows))
-    print(f"A leader has lost its lease {lapses} times.")
+    rounds = len(deployer.times["installed by a push"])
+    print(f"In {rounds} rounds, a leader has lost its lease {lapses} times.")
 
 
 if __name__ == "__main__":
