@@ -1,5 +1,6 @@
 """Pushes with `--file`, and the transfer of their bodies between simulated daemons."""
 
+import json
 import os
 from random import Random
 
@@ -8,7 +9,7 @@ import trio
 
 from nefia.config.files.contents import PIECE_BYTES
 from nefia.config.push.bundle import Bundle, pack
-from nefia.provisioning.push.bundles import Bundles
+from nefia.provisioning.push.bundles import FETCH_SECONDS, Bundles
 from nefia.provisioning.push.receiver import Receiver
 from tests.config.pushed_files import small_limits as small_limits
 from tests.daemon.deploying import deployments
@@ -72,6 +73,22 @@ async def test_a_push_waits_until_its_server_has_caught_up(monkeypatch):
         pushed = await site.config(slow, *STAGED)
         assert pushed.exit_code == 0, pushed.output
         assert site.serving()["web"] == "good 2"
+
+
+async def test_a_server_whose_fetch_times_out_does_not_refuse_the_push(monkeypatch):
+    send = Bundles.send
+    async with deployments() as site:
+        first, _, slow = site.members
+
+        async def stall(bundles, peer, *arguments):
+            if peer == slow.id:
+                await trio.sleep(2 * FETCH_SECONDS)
+            return await send(bundles, peer, *arguments)
+
+        monkeypatch.setattr(Bundles, "send", stall)
+        checked = await site.deploy(first, "good 2", "--dry-run", "-o", "json")
+        assert checked.exit_code == 0, checked.output
+        assert json.loads(checked.stdout)["unreachable"] == [slow.id]
 
 
 @pytest.mark.usefixtures("small_limits")

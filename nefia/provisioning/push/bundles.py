@@ -23,7 +23,7 @@ from nefia.config.push.store import PushStore, Version
 from nefia.node.node import Node
 from nefia.provisioning.clocks_and_io import Surroundings
 from nefia.provisioning.push import messages
-from nefia.provisioning.push.messages import CHUNK_BYTES, Answer, Fetch, FetchBody
+from nefia.provisioning.push.messages import CHUNK_BYTES, UNREACHABLE, Answer, Fetch, FetchBody
 
 FETCH_SECONDS = 10.0
 """The time limit for one chunk of a bundle."""
@@ -90,20 +90,23 @@ class Bundles:
     async def fetch(self, version: Version, sources: Iterable[str]) -> bytes:
         """Return a bundle from the first source that has it whole, and store its body.
 
-        Raises NotFound.
+        Raises NotFound, or PeerUnreachable if no source has answered. A member that is too slow
+        for the check of a push thus counts as one that is down, and does not refuse the push.
         """
         if data := self.offered.get(version.digest):
             return data
-        reasons = []
+        errors: dict[str, NefiaError] = {}
         for peer in sources:
             try:
                 data = await self.fetch_from(peer, version)
                 await self.fetch_body_from(peer, data)
             except NefiaError as error:
-                reasons.append(f"{peer}: {error.message}")
+                errors[peer] = error
             else:
                 return data
-        raise NotFound(
+        reasons = [f"{peer}: {error.message}" for peer, error in errors.items()]
+        are_silent = errors and all(isinstance(each, UNREACHABLE) for each in errors.values())
+        raise (PeerUnreachable if are_silent else NotFound)(
             f"no reachable member has sent the files ({'; '.join(reasons) or 'none is connected'})",
             hint="start a member that has them, or run nefia config push again",
         )

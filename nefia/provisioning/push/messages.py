@@ -8,7 +8,7 @@ from typing import Any, TypeAlias
 
 from attrs import frozen
 
-from nefia.base.errors import NotMember, PeerUnreachable, Permission
+from nefia.base.errors import NotMember, OutcomeUnknown, PeerUnreachable, Permission
 from nefia.config.files.contents import PIECE_BYTES
 from nefia.config.push.store import Kept
 from nefia.net.call import Call, UnknownCall
@@ -18,6 +18,8 @@ from nefia.state.records import Statement
 CHUNK_BYTES = PIECE_BYTES
 MAX_REQUEST_BYTES = 4096
 MAX_ANSWER_BYTES = CHUNK_BYTES + 4096
+UNREACHABLE = (PeerUnreachable, OutcomeUnknown)
+"""The errors of a member that has not answered."""
 UNDONE = "was changed here, and that is undone: "
 """Precedes a file or a service among the `lines` of a `Check`: see `config.push.local_changes`."""
 LEFT = "is no longer copied, and stays here: "

@@ -45,6 +45,7 @@ from nefia.node.node import Node
 from nefia.provisioning.clocks_and_io import Surroundings
 from nefia.provisioning.push import messages
 from nefia.provisioning.push.messages import (
+    UNREACHABLE,
     Answer,
     Await,
     Check,
@@ -80,7 +81,6 @@ RESUME_SECONDS = 600
 surprise the operator."""
 UPGRADE_HINT = "upgrade all members first; nefia cluster members -o wide has their versions"
 TRANSIENT = (*BETWEEN_LEADERS, OutcomeUnknown, Overloaded)
-UNREACHABLE = (PeerUnreachable, OutcomeUnknown)
 
 Answers: TypeAlias = dict[str, Answer | NefiaError]
 
