@@ -13,6 +13,7 @@ import pytest
 from nefia.base.errors import EXIT_REVERTED
 from tests.end_to_end.postgres import AS_POSTGRES, PROGRAMS
 from tests.lab.hosts import TOOLS, needs
+from tests.lab.observer import TRACEBACK, Check
 from tests.lab.services import virtual_ip
 from tests.trials.deployments.applications import DATABASE, MISTAKES, PORT, Django, Express
 from tests.trials.deployments.servers import differences, page_for, three_servers
@@ -39,6 +40,7 @@ def add_database(site):
 @pytest.mark.parametrize("kind", [Django, Express], ids=["django", "express"])
 def test_the_exit_code_says_which_version_serves(kind, sized, timeouts):
     with three_servers(timeouts) as site:
+        site.observer.waive(Check.TRACEBACK, because="the bad versions print theirs")
         add_database(site)
         client = site.add_host(100)
         application = kind(site.directory / "build")
@@ -71,6 +73,8 @@ def test_the_exit_code_says_which_version_serves(kind, sized, timeouts):
                 assert differences(application.build, server.disk / "shop") == ""
             assert page == f"version {last_good}"
 
+        logged = (line for each in site.machines for line in each.log_text.splitlines())
+        assert [it for it in logged if TRACEBACK.search(it) and "event=output" not in it] == []
         assert first.status()["term"] == term, "a deployment has cost the leader its lease"
         for each in site.machines[1:]:
             assert differences(first.disk / "shop", each.disk / "shop") == ""
