@@ -89,6 +89,15 @@ def test_the_holder_of_data_resigns_for_a_stalled_disk_but_not_for_a_slow_one():
     assert decision(holder, quick, failure=STALLED, is_only_slow=True) == NOBODY
 
 
+@pytest.mark.parametrize(
+    ("leader", "has_undeclared_data", "seconds"),
+    [(FIT, False, 0), (FIT, True, NEVER), (LINK_DOWN, True, 0)],
+)
+def test_no_priority_leaves_undeclared_data_behind(leader, has_undeclared_data, seconds):
+    preferred = Voter("b", evolve(FIT, priority=FIT.priority + 1), steady_seconds=3600)
+    assert wait(leader, preferred, has_undeclared_data=has_undeclared_data) == seconds
+
+
 @pytest.mark.parametrize(("seconds_ago", "seconds"), [(3599, NEVER), (3600, 0)])
 def test_the_holder_of_data_yields_only_to_a_voter_without_strikes(seconds_ago, seconds):
     holder = evolve(SUSPECT, holds_data=True)

@@ -108,6 +108,8 @@ class Picture:
     """The services that only accompany another one, as a name server does its tunnel."""
     has_yielded: bool = False
     """True if a service with `on_failure: yield` has failed here since all services last ran."""
+    has_undeclared_data: bool = False
+    """True if a unit writes outside its declared directories here, which a move leaves behind."""
     onward: str = ""
     """The voter that the previous leader has just chosen but could not reach, or "".
 

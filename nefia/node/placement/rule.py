@@ -207,14 +207,15 @@ def seconds_until_switchover(picture: Picture, voter: Voter) -> float:
 
 
 def _stays_with_data(picture: Picture, voter: Voter) -> bool:
-    """The leader holds data, so a move stops some services for certain.
+    """The leader holds data, so a move stops some services for certain, or leaves files behind.
 
     Only a check that the voter passes is worth that, or `on_failure: yield`. A priority is not, and
     nor is the mere chance that a failed service works elsewhere. A service that yields may fail on
     every node, so it tries a voter again only once that voter's strikes have expired.
     """
     leader = picture.leader.eligibility
-    if not leader.holds_data or voter.eligibility.health > leader.health:
+    has_data = leader.holds_data or picture.has_undeclared_data
+    if not has_data or voter.eligibility.health > leader.health:
         return False
     return not picture.has_yielded or voter.strikes.counted(picture.now_ms) > 0
 
