@@ -187,3 +187,11 @@ def test_begun_work_keeps_its_handle_and_its_host_until_a_worker_reports(fleet, 
         assert {it.number for it in records if it.handle} == {it.number for it in running.values()}
     machine = fleet.driver.machine
     assert Machine.from_records(machine.snapshot_records()).digest() == machine.digest()
+
+
+@pytest.mark.parametrize("detaches", [True, False])
+def test_a_worker_that_cannot_collect_is_told_that_the_work_may_have_run(fleet, detaches):
+    """0.10.0's `queue work --ssh` would otherwise start the command again."""
+    fleet.begun()
+    fleet.wait()
+    assert is_lease_expiry(fleet.claim(detaches).error) != detaches

@@ -549,6 +549,8 @@ class Queue:
             if number is None:
                 break
             task = self.table[number]
+            # To a worker that cannot collect detached work, this error says that it may have run.
+            is_uncollectable = not detaches and self.detached.has_begun(task)
             is_alone = is_ahead and self.is_claimed_alone(task)
             if is_alone and claimed:
                 break
@@ -559,6 +561,7 @@ class Queue:
                 worker=worker,
                 token=self.last_token + 1,
                 lease_expires_ms=now + command.lease_ms,
+                error=lease_expiry(task.worker) if is_uncollectable else task.error,
                 updated_ms=now,
             )
             claimed_bytes += task.size_bytes if self.format3 else leased.answer_bytes
