@@ -71,6 +71,12 @@ OnlyQueue: TypeAlias = Annotated[str, Meta(description="Only the tasks in this q
 OnlyHost: TypeAlias = Annotated[str, Meta(description="Only the tasks for this host.")]
 
 
+def key_of_copy(key: str, task_id: str) -> str:
+    """Return the key of the task that repeats this one. It begins with a scheduled job's period."""
+    period = key.partition(RETRY_OF)[0] if "@" in key else ""
+    return f"{period}{RETRY_OF}{task_id}".removeprefix("/")
+
+
 def lease_expiry(worker: str) -> str:
     """Return the error of an attempt whose worker has vanished. Log entries depend on its text."""
     return f'The lease of worker "{worker}" has expired.'

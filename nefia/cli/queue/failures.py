@@ -161,14 +161,12 @@ def copy_of(task: api.Task) -> api.QueuePush:
 
     The key names the old task, so two people who retry it get the same copy.
     """
-    # A scheduled job finds its period at the start of its key.
-    period = task.key.partition(api.RETRY_OF)[0] if "@" in task.key else ""
     return api.QueuePush(
         payload=Json.of(task.payload),
         queue=task.queue,
         host=task.host,
         priority=task.priority,
-        key=f"{period}{api.RETRY_OF}{task.id}".removeprefix("/"),
+        key=api.key_of_copy(task.key, task.id),
         max_attempts=task.max_attempts,
         period=_period_of_copy(task),
     )
