@@ -27,7 +27,8 @@ class DataElsewhere(DataFault, tag="data_elsewhere"):
 
     says = "service {service} waits for {holder}, which has its data"
     step = (
-        "bring {holder} back, or resume it if it is drained; if it is up, see `nefia why` there. "
+        "bring {holder} back, or resume it if it is drained. If it is up but has failed lately, it "
+        "first has to prove itself, unless you run `nefia cluster transfer-leader --to {holder}`. "
         "Only if its data is lost for good, restore your backup of the data on another server, and "
         "run `nefia data accept --accept-loss` there"
     )
