@@ -141,7 +141,8 @@ class DataUndeclared(Fault, tag="data_undeclared"):
         if not self.shares:
             return self.step
         return (
-            "name {shares} in the program's own configuration, list that file in `files:`, and "
+            "name {shares} in the program's own configuration, and in the unit's "
+            "`ReadWritePaths=` if it has `ProtectSystem=strict`. List those files in `files:`, and "
             "push. First stop the program and copy its data to the share, since a copy there is "
             "out of date. An earlier leader may have further data in that directory "
             "(docs/guides/data.md). If those files may be lost, add their directory to "
