@@ -33,7 +33,7 @@ def test_a_name_that_is_too_long_does_not_exist():
     assert packets.resolve("127.0.0.1", "a" * 64, 4) == Resolved(NO_SUCH_NAME, ())
 
 
-@pytest.mark.parametrize("packet", [b"", QUERY, answer_with()[:11]])
+@pytest.mark.parametrize("packet", [b"", QUERY, answer_with()[:11]], ids=["empty", "query", "part"])
 def test_a_query_or_a_part_of_a_header_is_no_answer(packet):
     assert parse_answer(packet, QUERY, 4) is None
 
