@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator
 
 from nefia.api.hub import access as api
-from nefia.hub.access import safeguards
+from nefia.hub.access import exceptions, safeguards
 from nefia.hub.access.blocks import ALL_PORTS, Block
 from nefia.hub.access.spans import Spans
 from nefia.hub.access.terrain import Terrain
@@ -23,8 +23,8 @@ def futile_exceptions(terrain: Terrain, policy: AccessPolicy, group: str) -> Ite
     """Warn of each exception that does not do what its author expects.
 
     "office except payroll" is futile if payroll is not in the office's network, or if another rule
-    opens payroll to the group. Only the group's own exceptions are checked. A group that includes
-    another group may well be meant to reach more.
+    opens payroll to the group. A rule of its own that names payroll is meant to. Only the group's
+    own exceptions are checked. A group that includes another group may well be meant to reach more.
     """
     own = [rule for rule in policy.rules if rule.group == group and rule.excluded]
     for exception in sorted({each for rule in own for each in rule.excluded}):
@@ -45,7 +45,10 @@ def _about_exception(
     )
     if not left_out.addresses:
         yield f"The exception {place} lies outside the target of its rule: {having[0]}."
-    others = terrain.leading_to(left_out, flatten(policy).rules_of(group))
+    own = (rule for rule in policy.rules if rule.group == group)
+    meant = {rule for rule in own if exceptions.is_about(rule, exception, terrain, policy)}
+    unmeant = [each for each in flatten(policy).rules_of(group) if each.written not in meant]
+    others = terrain.leading_to(left_out, unmeant)
     for cause in dict.fromkeys(why(policy, group, each) for each in others):
         yield f"Despite the exception, {group} still reaches {place} by another rule: {cause}."
 

@@ -5,7 +5,8 @@ would close nothing. Its author means that staff do not reach payroll, so the ol
 exception too (`enforced`).
 
 Next month somebody allows staff "any except the cameras", and does not think of payroll. So a later
-change keeps the exception, unless it names the excepted address (`upheld`).
+change keeps the exception, unless it names the excepted address (`upheld`). So does a wider rule of
+a group that includes staff.
 
 A policy file states all rules at once, and does not come here.
 """
@@ -84,14 +85,19 @@ def upheld(
 ) -> AccessPolicy:
     """Give a group's exceptions to each of its rules that a change lets open them in passing.
 
-    The rules in `reset` are meant to open all of their targets. Raises Conflict if a group would
-    gain one of its exceptions by a group that it includes.
+    The exceptions of the groups that it includes count too. The rules in `reset` are meant to open
+    all of their targets. Raises Conflict if a group would gain one of its own exceptions by a group
+    that it includes.
     """
     closings: defaultdict[str, list[_Closing]] = defaultdict(list)
     for closing in _closings(terrain, after, after.rules):
         closings[closing.group].append(closing)
     if not closings:
         return after
+    with_included = closings.copy()
+    for group in {each.group for each in after.inclusions}:
+        rules_of_group = {it.written for it in flatten(after).rules_of(group) if it.written}
+        with_included[group] = [*_closings(terrain, after, rules_of_group)]
     settled = {each for rule in reset for each in edits.variants_of(rule, after.rules)}
     if before.names == after.names:
         settled.update(before.rules)
@@ -99,13 +105,13 @@ def upheld(
     for rule in after.rules:
         places = []
         if rule not in settled:
-            places = _newly_opened_by(rule, closings[rule.group], terrain, before, after)
+            places = _newly_opened_by(rule, with_included[rule.group], terrain, before, after)
         rules.add(replace(rule, excluded=tuple(sorted({*rule.excluded, *places}))))
     kept = replace(after, rules=tuple(sorted(rules)))
     kept.check()
     for group in sorted({each.group for each in kept.inclusions}):
         if leak := _first_inherited_gain(closings[group], terrain, before, kept):
-            raise _refusal_of_gain(service, kept, leak)
+            raise _refusal_of_gain(service, terrain, kept, leak)
     return kept
 
 
@@ -127,7 +133,7 @@ def _newly_opened_by(
     places = []
     for closing in closings:
         place = closing.place
-        if not opened.overlaps(closing.block) or _names(rule, place, terrain, after):
+        if not opened.overlaps(closing.block) or is_about(rule, place, terrain, after):
             continue
         if any(place in old.excluded for old in olds):
             continue  # Somebody has taken the exception from this rule on purpose.
@@ -141,7 +147,7 @@ def _newly_opened_by(
     return places
 
 
-def _names(rule: AccessRule, place: str, terrain: Terrain, policy: AccessPolicy) -> bool:
+def is_about(rule: AccessRule, place: str, terrain: Terrain, policy: AccessPolicy) -> bool:
     """Tell whether a rule is about an exception or a part of it, and so is meant to open that.
 
     After "any except 10.0.0.0/8", that is so for 10.1.0.20. It is also so for `hub` and `peers`, if
@@ -172,20 +178,47 @@ def _first_inherited_gain(
             if rule is None or rule.group == group or not where.leading_to(closing.block, [flat]):
                 continue
             gained = without(within(where.opened([flat]), [closing.block]), had)
-            if gained and not _names(rule, closing.place, terrain, after):
+            if gained and not is_about(rule, closing.place, terrain, after):
                 return _Leak(closing, rule, flat)
     return None
 
 
-def _refusal_of_gain(service: str, policy: AccessPolicy, leak: _Leak) -> Conflict:
+def _refusal_of_gain(service: str, terrain: Terrain, policy: AccessPolicy, leak: _Leak) -> Conflict:
     group = leak.closing.group
     place = api.in_short(leak.closing.place)
-    close = _command("allow", service, leak.rule, "--except", place)
+    close = " && ".join(_closing_in_passing(service, terrain, policy, leak))
     lift = _command("allow", service, AccessRule(group, leak.closing.place, leak.rule.ports))
     return Conflict(
         f"{group} would reach {place} despite its exception: {why(policy, group, leak.flat)}",
-        hint=f"if {group} may reach it, first run {lift}; or else close it to that rule: {close}",
+        hint=f"if {group} may reach it, first run {lift}; or else take it from the wider rules of "
+        f"{leak.rule.group} and its included groups, and keep the rules that name it: {close}",
     )
+
+
+def _closing_in_passing(
+    service: str, terrain: Terrain, policy: AccessPolicy, leak: _Leak
+) -> list[str]:
+    """Return the commands after which an included group reaches an exception only by name.
+
+    `--except` also removes "finance may reach payroll on 443/tcp", which is no cause of the
+    refusal. So the last commands bring such rules back.
+    """
+    place = leak.closing.place
+    commands = []
+    closed = policy
+    added = [replace(leak.rule, excluded=(place,))]
+    while inner := _first_leak(terrain, closed, added):
+        command, closed = _remedy(service, terrain, closed, inner)
+        commands.append(command)
+    commands.append(_command("allow", service, leak.rule, "--except", api.in_short(place)))
+    closed = _narrowed(terrain, edits.allow(closed, added), added)
+    for rule in policy.rules:
+        if rule not in closed.rules and _lies_within(rule, [place], terrain, policy):
+            more = [word for each in rule.excluded for word in ("--except", api.in_short(each))]
+            if rule.comment:
+                more += ["--comment", rule.comment]
+            commands.append(_command("allow", service, rule, *more))
+    return commands
 
 
 def _narrowed(

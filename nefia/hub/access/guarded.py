@@ -26,31 +26,45 @@ class Guard(NamedTuple):
     place: str
     """Its target as it is written."""
     text: str
+    group: str | None
+    """The group that it keeps out, or None if it binds all groups but a few."""
 
 
 def _guards(policy: AccessPolicy) -> Iterator[Guard]:
     for expected in policy.expectations:
         if expected.only:
-            yield Guard(expected.to, f"other groups are kept from {api.in_short(expected.to)}")
+            yield Guard(
+                expected.to, f"other groups are kept from {api.in_short(expected.to)}", None
+            )
         elif not expected.reaches:
-            yield Guard(expected.to, str(expected))
+            yield Guard(expected.to, str(expected), expected.group)
     for rule in policy.rules:
         for place in rule.excluded:
-            yield Guard(place, f"a rule of {rule.group} leaves out {api.in_short(place)}")
+            yield Guard(
+                place, f"a rule of {rule.group} leaves out {api.in_short(place)}", rule.group
+            )
 
 
 def has_guards(policy: AccessPolicy) -> bool:
     return any(_guards(policy))
 
 
-def _guards_by_target(before: AccessPolicy, after: AccessPolicy) -> dict[str, Guard]:
-    """Return a guard for each flat target. What the change itself stops guarding counts too."""
-    found: dict[str, Guard] = {}
+def _guards_by_target(before: AccessPolicy, after: AccessPolicy) -> dict[str, list[Guard]]:
+    """Return the guards of each flat target. What the change itself stops guarding counts too."""
+    found: dict[str, list[Guard]] = {}
     for policy, prefix in ((after, ""), (before, "until now ")):
         for guard in _guards(policy):
             for target in policy.resolved(guard.place):
-                found.setdefault(target, Guard(guard.place, prefix + guard.text))
+                found.setdefault(target, []).append(guard._replace(text=prefix + guard.text))
     return found
+
+
+def _nearest(guards: list[Guard], group: str, policy: AccessPolicy) -> Guard:
+    """Return the guard to cite for a group: its own, else an included group's, else any."""
+    included = {it.written.group for it in flatten(policy).rules_of(group) if it.written}
+    own = [each for each in guards if each.group in (group, None)]
+    inherited = [each for each in guards if each.group in included]
+    return (own or inherited or guards)[0]
 
 
 def guarded_gains(
@@ -67,9 +81,10 @@ def guarded_gains(
             gained[each.group] += without([each.block], not_meant)
 
     def of_group(group: str) -> Iterator[GuardedGain]:
-        for target, guard in guards.items():
+        for target, of_target in guards.items():
             parts = within(gained[group], [Block(terrain.addresses(target), ALL_PORTS)])
             for part in by_addresses(parts):
+                guard = _nearest(of_target, group, after)
                 what = wording.of(part, [target])
                 yield GuardedGain(group or None, what, guard.text, api.in_short(guard.place))
 

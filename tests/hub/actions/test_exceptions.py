@@ -230,3 +230,59 @@ async def test_a_policy_file_keeps_its_rules_as_they_are_written(office):
     assert await reaching(office, "payroll") == ["staff"]
     [warning] = (await office.tunnel("access"))["warnings"]
     assert "payroll" in warning
+
+
+@pytest.mark.parametrize("included", ["staff", "clerks"])
+async def test_a_wider_rule_keeps_the_exception_of_an_included_group(office, included):
+    await close_payroll(office, includes={"finance": [included], "clerks": ["staff"]})
+    await office.tunnel("access_allow", group="staff", to=[OFFICE], excluded=["10.99.0.21"])
+    await office.tunnel("access_allow", group="finance", to=["payroll"], ports=["443/tcp"])
+
+    await office.tunnel("access_allow", group="finance", to=[OFFICE], excluded=["10.99.0.21"])
+
+    assert await reaching(office, "payroll", "22/tcp") == []
+    assert await reaching(office, "payroll", "443/tcp") == ["finance"]
+    await office.tunnel("access_allow", group="finance", to=[OFFICE], reset_exceptions=True)
+    assert await reaching(office, "payroll", "22/tcp") == ["finance"]
+
+
+async def paste(office, commands):
+    for command in commands.split(" && "):
+        verb, *words, group, to = shlex.split(command.removeprefix("nefia tunnel access "))
+        options = dict(zip(words[::2], words[1::2], strict=True))
+        asked = {"group": group, "to": [to]}
+        if "--port" in options:
+            asked["ports"] = [options["--port"]]
+        if "--except" in options:
+            asked["excluded"] = [options["--except"]]
+        if "--comment" in options:
+            asked["comment"] = options["--comment"]
+        await office.tunnel(f"access_{verb}", **asked)
+
+
+@pytest.mark.parametrize("named_for", ["finance", "audit"])
+async def test_the_remedy_for_a_wider_rule_keeps_the_rules_that_name_the_address(office, named_for):
+    named = rule(named_for, "payroll", "443/tcp") | {"comment": "pay slips"}
+    others = rule("finance", OFFICE), rule("temps", OFFICE, "80/tcp", excluded=["payroll"])
+    await begin_with(office, named, *others, includes={"finance": ["audit"]})
+    with pytest.raises(Conflict) as raised:
+        await office.tunnel("access_include", group="temps", included=["finance"])
+
+    await paste(office, raised.value.hint.rpartition(": ")[2])
+    await office.tunnel("access_include", group="temps", included=["finance"])
+
+    assert "finance" in await reaching(office, "payroll", "443/tcp")
+    assert await reaching(office, "payroll", "80/tcp") == []
+    rules = (await office.tunnel("access"))["policy"]["rules"]
+    assert [it["group"] for it in rules if it.get("comment") == "pay slips"] == [named_for]
+
+
+async def test_opening_an_exception_by_name_leaves_no_warning_and_cites_the_own_group(office):
+    await close_payroll(office)
+    await office.tunnel("access_allow", group="guests", to=[OFFICE], excluded=["payroll"])
+
+    result = await office.tunnel("access_allow", group="staff", to=["payroll"], ports=["443/tcp"])
+
+    [gain] = result["effect"]["guarded"]
+    assert "staff" in gain["guard"]
+    assert (await office.tunnel("access"))["warnings"] == []
