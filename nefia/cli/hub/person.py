@@ -26,7 +26,7 @@ from nefia.cli.hub.regrouping import (
     note_regroupings,
 )
 from nefia.cli.hub.tunnel.checks import check_name_servers
-from nefia.cli.hub.tunnel.options import NEVER, period_option, service_option
+from nefia.cli.hub.tunnel.options import NEVER, not_empty, period_option, service_option
 from nefia.cli.hub.tunnel.requests import note_obstacles, require_in_effect
 from nefia.cli.options import changing, reading_state, yes_option
 from nefia.cli.output import line, note, show, show_data, show_records, write_data
@@ -102,7 +102,7 @@ def add(setup: Setup, name: str, subject: str, namesake: bool) -> None:
 
 @person.command("set", cls=NefiaCommand)
 @_who
-@field_option(api.PersonSet, "group", metavar="NAME")
+@field_option(api.PersonSet, "group", metavar="NAME", callback=not_empty)
 @period_option("--expires", "All their access ends after this long, such as 30d, or never.")
 @field_option(
     api.PersonSet, "device_limit", metavar="COUNT", note=f"From 0 to {api.MAX_DEVICE_LIMIT}."
@@ -116,8 +116,6 @@ def set_person(
 ) -> None:
     """Change what binds all of a person's devices, later ones too."""
     cleared = []
-    if given["group"] == "":
-        cleared.append("group")
     if given["expires"] == NEVER:
         cleared.append("expires")
     asked = {name: it for name, it in given.items() if it is not None and name not in cleared}

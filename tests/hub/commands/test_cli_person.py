@@ -1,6 +1,8 @@
 """The commands for people."""
 
 import json
+import re
+from datetime import datetime, timedelta
 
 import pytest
 
@@ -28,11 +30,11 @@ def test_a_leavers_labelled_device_fails_the_command(tmp_path, command):
     assert "nefia tunnel set DEVICE --unset owner" in said
 
 
-def test_a_limit_of_0_is_set_and_empty_values_are_unset(tmp_path):
+def test_a_limit_of_0_is_set_and_never_is_unset(tmp_path):
     with FakeDaemon(tmp_path, person_set=DETAIL) as fake:
-        run("person", "set", "Bob", "--device-limit", "0", "--group", "", "--expires", "never")
+        run("person", "set", "Bob", "--device-limit", "0", "--unset", "group", "--expires", "never")
     asked = fake.requests[0].params
-    assert (asked.device_limit, asked.unset) == (0, ("group", "expires"))
+    assert (asked.device_limit, asked.unset) == (0, ("expires", "group"))
 
 
 @pytest.mark.parametrize("arguments", [("set", "Bob"), ("assign", "", "laptop")])
@@ -47,6 +49,33 @@ def test_a_wrong_expiry_is_quoted_as_typed_beside_an_example_in_days(typed):
     result = run("person", "set", "Bob", "--expires", typed)
     assert result.exit_code == EXIT_USAGE
     assert f'"30d" or "12h", not "{typed}"' in result.stderr
+
+
+def test_a_date_as_the_expiry_is_answered_with_its_duration():
+    last_day = datetime.now().astimezone().date() + timedelta(days=10)
+    result = run("person", "set", "Bob", "--expires", last_day.isoformat())
+    [hours] = re.findall(r'write\s+"(\d+)h"', result.stderr)
+    assert 10 * 24 - 1 <= int(hours) <= 11 * 24 + 1
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "person set Bob --group",
+        "tunnel set pc --group",
+        "tunnel set pc --owner",
+        "tunnel add pc --group",
+        "tunnel add pc --owner",
+        "tunnel add pc --person",
+        "tunnel invite pc --person Bob --group",
+    ],
+)
+def test_an_unset_shell_variable_changes_nobodys_access(tmp_path, words):
+    with FakeDaemon(tmp_path) as fake:
+        result = run(*words.split(), "")
+    assert result.exit_code == EXIT_USAGE
+    assert "empty" in result.stderr
+    assert not fake.requests
 
 
 RIGHTS = {"person": None, "state": "active", "group": "sales"}

@@ -32,7 +32,7 @@ def test_a_peers_own_settings_take_the_place_of_the_defaults(tmp_path: Path) -> 
     [
         (("--expires", "2d"), {"expires": "48h"}),
         (("--expires", "1.5d"), {"expires": "36h"}),
-        (("--expires", "never", "--owner", ""), {"unset": ["expires", "owner"]}),
+        (("--expires", "never", "--unset", "owner"), {"unset": ["expires", "owner"]}),
         (("--group", "never", "--unset", "dns"), {"group": "never", "unset": ["dns"]}),
         (("--full-tunnel",), {"client": {"routes": ["0.0.0.0/0", "::/0"]}}),
         (("--route", ""), {"client": {"routes": []}}),

@@ -20,6 +20,7 @@ from nefia.cli.hub.tunnel.handout import Handout
 from nefia.cli.hub.tunnel.options import (
     key_options,
     namesake_option,
+    not_empty,
     peer_argument,
     peer_options,
     service_option,
@@ -46,7 +47,7 @@ lazy from nefia.tls.tunnel_keys import public_key_of
 @click.command(cls=NefiaCommand)
 @click.argument("name")
 @service_option
-@field_option(api.TunnelAdd, "person", default="", metavar="WHO")
+@field_option(api.TunnelAdd, "person", default="", metavar="WHO", callback=not_empty)
 @namesake_option
 @key_options
 @settings(api.PeerSetting, peer_options)

@@ -13,6 +13,7 @@ from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.hub.regrouping import note_regroupings
 from nefia.cli.hub.tunnel.options import (
     namesake_option,
+    not_empty,
     profile_options,
     service_option,
     settings,
@@ -28,7 +29,7 @@ from nefia.cli.paging import all_pages
 @click.argument("name")
 @service_option
 @field_option(api.TunnelInvite, "valid", callback=with_days)
-@field_option(api.TunnelInvite, "person", default="", metavar="WHO")
+@field_option(api.TunnelInvite, "person", default="", metavar="WHO", callback=not_empty)
 @namesake_option
 @settings(PeerSetting, profile_options)
 @timeout_option

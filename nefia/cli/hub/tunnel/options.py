@@ -1,12 +1,16 @@
 """The options that several `nefia tunnel` commands share."""
 
 import functools
+import math
 from collections.abc import Callable
+from contextlib import suppress
+from datetime import date, datetime, time
 from ipaddress import ip_network
 from pathlib import Path
 from typing import Any, cast, get_args
 
 import click
+from click.core import ParameterSource
 
 from nefia.api.hub import tunnels as api
 from nefia.api.hub.plain_settings import PLAIN_SETTINGS
@@ -62,7 +66,28 @@ def with_days(context: click.Context, option: click.Parameter, text: str | None)
     except click.BadParameter:
         raise click.BadParameter(
             f'write a duration of up to 99999 days, such as "30d" or "12h", not "{text}"'
+            + _instead_of_date(text or "")
         ) from None
+
+
+def _instead_of_date(text: str) -> str:
+    """Return the advice for a last day such as 2027-01-20, or nothing for other text."""
+    with suppress(ValueError, OverflowError):
+        end = datetime.combine(date.fromisoformat(text), time.max).astimezone()
+        hours = math.ceil((end - datetime.now().astimezone()).total_seconds() / 3600)
+        if hours > 0:
+            return f'. For the end of that day in this time zone, write "{hours}h"'
+    return ""
+
+
+def not_empty(context: click.Context, option: click.Parameter, text: str | None) -> str | None:
+    """Refuse an empty value, so that an unset shell variable changes nobody's access."""
+    is_typed = context.get_parameter_source(str(option.name)) is ParameterSource.COMMANDLINE
+    if is_typed and not text:
+        can_unset = any(each.name == "unset" for each in context.command.params)
+        step = f"to delete it, give --unset {option.name}" if can_unset else "leave it out for none"
+        raise click.BadParameter(f"it is empty; {step}")
+    return text
 
 
 def period_option[F: Callable[..., Any]](name: str, meaning: str) -> Callable[[F], F]:
@@ -109,7 +134,7 @@ def settings[F: Callable[..., Any]](
 
 
 def _clears(name: str, value: object) -> bool:
-    return value == ("" if name in PLAIN_SETTINGS else NEVER)
+    return name not in PLAIN_SETTINGS and value == NEVER
 
 
 _client_options = _all_of(
@@ -140,8 +165,13 @@ namesake_option = field_option(api.TunnelAdd, "is_namesake", "--namesake")
 
 profile_options = _all_of(
     period_option("--expires", "The peer expires after this long, such as 8h or 30d, or never."),
-    click.option("--owner", metavar="TEXT", help="Whose device it is."),
-    click.option("--group", metavar="NAME", help="A machine's group, or that of its person."),
+    click.option("--owner", metavar="TEXT", callback=not_empty, help="Whose device it is."),
+    click.option(
+        "--group",
+        metavar="NAME",
+        callback=not_empty,
+        help="A machine's group, or that of its person.",
+    ),
 )
 
 peer_options = _all_of(
