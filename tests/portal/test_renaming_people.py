@@ -19,7 +19,7 @@ async def assert_refused_as(web, admin, name):
     office = web.office
     before = await names(web, state="active")
     for action, more in {"tunnel_invite": {"owner": name}, "sign_in_link": {}}.items():
-        with pytest.raises(Conflict, match=r"known already|suspended"):
+        with pytest.raises(Conflict, match=r"known already|suspended|expired"):
             await office.ask(action, name=name, **more)
     await admin.press(await admin.open("/people/add"), "Add person", name=name)
     assert not (await invite(admin, f"new={name}", name="phone")).all(id="link")

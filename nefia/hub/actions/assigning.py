@@ -170,7 +170,7 @@ class Assigning:
 
 
 async def _assign_to_owner(hubs: Hubs, request: TunnelSet) -> PeerResult:
-    """Give a device to the guest that the request's `owner` is or makes."""
+    """Give a device to the person that the request's `owner` is or makes."""
     asked = PersonAssign(
         request.name,
         request.service,
@@ -181,7 +181,7 @@ async def _assign_to_owner(hubs: Hubs, request: TunnelSet) -> PeerResult:
     )
 
     def find(roster: Roster, owner: str) -> Person:
-        return holder.guest_for(owner, roster, is_namesake=request.is_namesake)
+        return holder.for_owner(owner, roster, is_namesake=request.is_namesake)
 
     return await _assign_one(hubs, asked, Attempt.of(hubs, request), find=find)
 
@@ -191,7 +191,7 @@ async def _assign_one(
     asked: PersonAssign,
     attempt: Attempt,
     by: str = "",
-    find: Callable[[Roster, str], Person] = Roster.find_holder,
+    find: Callable[[Roster, str], Person] = Roster.find,
 ) -> PeerResult:
     """Give a device to the person whom `find` returns, or to nobody if `asked.who` is empty."""
     tunnel, directory = await hubs.find_as_leader(asked.service)

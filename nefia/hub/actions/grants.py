@@ -33,7 +33,7 @@ from nefia.state.commands import AddGrant, Command, RevokeGrants, Step
 from nefia.state.limits import DAY_MS
 from nefia.state.records import Denial, Grant, GrantKind, Outcome, Person, SweepOutcome
 from nefia.state.tables import page_of
-from nefia.state.tunnels import rule
+from nefia.state.tunnels import holders, rule
 from nefia.state.tunnels.grants import MAX_INVITATIONS
 
 SECRET_BYTES = 16
@@ -188,6 +188,7 @@ class GrantActions:
         person = await self._hubs.in_thread(lambda: holder.holder_of(request, roster))
         grant = replace(grant, invitee=person.identity)
         self._require_no_link_of_another(grant)
+        holders.require_active(person, self._hubs.now())
         self.require_group(person)
         tunnels = self._node.machine.tunnels
         comparison.require_stated_terms(grant, person, tunnels, self._hubs.now())
@@ -311,7 +312,8 @@ class GrantActions:
         if leavers := [each for each in guests if rule.standing(each, now) != "active"]:
             add = "for somebody else, first run nefia person add NAME --namesake"
             raise namesakes.is_in_doubt(link.name, leavers, now, add)
-        if same and same.identity != link.holder and same.identity.is_local:
+        is_meant = same and (same.identity.is_local or same.id == link.name)
+        if same and is_meant and same.identity != link.holder:
             raise namesakes.is_known(link.name, same, now, "give their subject")
 
     def inviting(self, invitation: Grant, valid: Duration | None, by: str) -> AddGrant:

@@ -57,7 +57,7 @@ class Inviting:
     async def _invitee(self, request: PortalInvitePerson) -> Person:
         roster = Roster.of(self._hubs)
         if not request.new_person:
-            return await self._hubs.in_thread(lambda: roster.find_holder(request.person))
+            return await self._hubs.in_thread(lambda: roster.find(request.person))
         first = self._hubs.node.machine.tunnels.grants.table.records.get(
             hash_of(request.new_secret)
         )

@@ -163,7 +163,7 @@ class Planner:
     def _person(self, who: str) -> Person:
         """A name that nobody has adds a guest."""
         try:
-            return self.roster.find_holder(who)
+            return self.roster.find(who)
         except NotFound:
             name = composed(who)
         if name in self._added:

@@ -24,25 +24,27 @@ from nefia.state.tunnels import rule, validation
 
 
 def holder_of(asked: TunnelAdd | TunnelInvite, roster: Roster) -> Person:
-    """Return the request's `person`, or the guest that its `owner` is or makes. Use a thread."""
+    """Return the request's `person`, or the person that its `owner` is or makes. Use a thread."""
     if asked.person:
-        return roster.find_holder(asked.person)
-    return guest_for(asked.owner, roster, is_namesake=asked.is_namesake)
+        return roster.find(asked.person)
+    return for_owner(asked.owner, roster, is_namesake=asked.is_namesake)
 
 
-def guest_for(owner: str, roster: Roster, *, is_namesake: bool) -> Person:
-    """Return the guest with exactly this subject, who may be new. Use a thread.
+def for_owner(owner: str, roster: Roster, *, is_namesake: bool) -> Person:
+    """Return the person with this id, or else the guest with exactly this subject, who may be new.
 
-    Staff choose their own names, so an owner never stands for one of them.
+    Staff choose their own names, so only an id stands for one of them. Use a thread.
     """
+    if roster.index.by_id.get(owner):
+        return roster.find(owner)
     subject = composed(owner)
     validation.check_person(subject)
     if guest := roster.with_identity(Identity.local(subject)):
-        roster.find_holder(subject)  # It refuses a name that somebody else has too.
+        roster.find(subject)  # It refuses a name that somebody else has too.
         return guest
     same, alike = roster.known_people(but=()).match(subject)
     if same:
-        hint = f"for a device of theirs, give their id {same.id} as the person, and no --owner"
+        hint = f"for a device of theirs, give --person {same.id} instead of --owner"
         raise namesakes.is_known(subject, same, roster.now, hint)
     if alike and not is_namesake:
         hint = (

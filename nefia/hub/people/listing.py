@@ -45,14 +45,20 @@ class Roster:
         return self.index.everybody
 
     def find(self, who: str) -> Person:
-        """An id comes first, since people choose their names. Raises NotFound and Conflict."""
-        called = self._called(who)
-        listed_ones = [each for each in called if self.standing(each) != "deleted"]
-        return _only(self.index.by_id.get(who) or listed_ones or [*called], who)
+        """Return the one person who is meant. Raises NotFound and Conflict.
 
-    def find_holder(self, who: str) -> Person:
-        """Like `find`, for somebody who is to get a device. A deleted namesake counts too."""
-        return _only(self.index.by_id.get(who) or [*self._called(who)], who)
+        An id comes first, since people choose their names. A deleted namesake counts too, or a
+        leaver's script would hit the newcomer when it runs again.
+        """
+        found = self.index.by_id.get(who) or [*self._called(who)]
+        if not found:
+            hint = "see nefia person list, or run nefia person add"
+            raise NotFound(f"there is no person {who}", hint=hint, reason="no_such_person")
+        if len(found) > 1:
+            ids = sorted(f"{each.id} ({self.standing(each)})" for each in found)
+            hint = f"give one of their ids instead of the name: {listed(ids)}"
+            raise Conflict(f"{len(found)} people are called {who}", hint=hint, reason="namesakes")
+        return found[0]
 
     def _called(self, who: str) -> set[Person]:
         index = self.index
@@ -144,16 +150,6 @@ class Roster:
 
     def instant(self, expires_ms: int) -> str | None:
         return format_instant(expires_ms + self.wall_offset_ms) if expires_ms else None
-
-
-def _only(found: list[Person], who: str) -> Person:
-    if not found:
-        hint = "see nefia person list, or run nefia person add"
-        raise NotFound(f"there is no person {who}", hint=hint, reason="no_such_person")
-    if len(found) > 1:
-        hint = f"give one of their ids: {listed(sorted(each.id for each in found))}"
-        raise Conflict(f"{len(found)} people are called {who}", hint=hint, reason="namesakes")
-    return found[0]
 
 
 def _standing(person: Person, devices: int, now: int) -> api.Standing:

@@ -46,11 +46,13 @@ class KnownPeople:
     def __init__(self, people: Iterable[Person], now: int) -> None:
         self._now = now
         self._by_likeness: defaultdict[Hashable, list[Person]] = defaultdict(list)
+        self._by_id: dict[str, Person] = {}
         for each in people:
             self.add(each)
 
     def add(self, person: Person) -> None:
         """Let the later rows of a list find the person of an earlier row."""
+        self._by_id[person.id] = person
         forms = _forms(*_texts_of(person))
         for likeness in {it for text in forms for it in _likenesses_offered(text)}:
             self._by_likeness[likeness].append(person)
@@ -58,6 +60,7 @@ class KnownPeople:
     def match(self, subject: str, name: str = "") -> Match:
         """`subject` would identify the guest: an email address, or else the name.
 
+        * Anybody is meant by their id.
         * Somebody who is not active is meant by their subject, their name and each former name.
         * An active guest is meant by their subject, and by the name that a renaming gave them.
         * Staff choose their own names, so an active person at the provider is only ever alike.
@@ -69,6 +72,8 @@ class KnownPeople:
         found = {person for it in sought for person in self._by_likeness.get(it, ())}
         alike = sorted(found, key=lambda person: (self._is_active(person), person.name, person.id))
         exact = [each for each in alike if each.identity == Identity.local(subject)]
+        if not exact and (identified := self._by_id.get(_spelling(subject))):
+            return Match(identified, [])
         same = exact or [each for each in alike if _spelling(subject) in self._spellings(each)]
         return Match(same[0], []) if same else Match(None, alike)
 

@@ -70,17 +70,23 @@ def add_device(tunnels: Tunnels, command: AddDeviceOfPerson, now: int) -> Outcom
     return outcome
 
 
-def require_possible(tunnels: Tunnels, command: AddDeviceOfPerson, now: int) -> None:
-    """Raise Conflict or TooLarge if the person may not get this device."""
-    addition = command.addition
-    person = replace(tunnels.person(command.identity), name=command.name)
+def require_active(person: Person, now: int) -> None:
+    """Refuse a new device that would not work."""
     if (standing := rule.standing(person, now)) != "active":
         raise Conflict(
             f"{person.name} is {standing}, so a new device would not work",
             changed=False,
-            hint=f"see nefia person show {person.id}",
+            hint=f"see nefia person show {person.id}; for somebody else of that name, run nefia "
+            "person add NAME --namesake, and give the new id as the person",
             reason="suspended",
         )
+
+
+def require_possible(tunnels: Tunnels, command: AddDeviceOfPerson, now: int) -> None:
+    """Raise Conflict or TooLarge if the person may not get this device."""
+    addition = command.addition
+    person = replace(tunnels.person(command.identity), name=command.name)
+    require_active(person, now)
     _require_room(tunnels, person)
     _require_record(tunnels, person)
     _require_no_networks(person, addition.allowed_ips)

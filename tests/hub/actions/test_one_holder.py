@@ -397,3 +397,55 @@ async def test_only_a_guest_is_merged(office):
     for who, error in (("Bob", InvalidArgument), ("Ivy", InvalidArgument), ("Una", NotFound)):
         with pytest.raises(error):
             await office.ask("person_merge", who=who, into="Ivy")
+
+
+async def test_an_owner_that_is_an_id_means_that_person(office):
+    ivy = (await person(office, "Ivy"))["id"]
+    keys = {await add(office, "phone", owner=ivy), await add(office)}
+    await office.tunnel("set", name="laptop", owner=ivy, keep_key=True)
+    await (await office.invite("tablet", owner=ivy)).use()
+
+    suspended = await office.ask("person_suspend", who=ivy)
+
+    assert len(suspended["devices"]) == 3
+    assert not any(key in access(office) for key in keys)
+
+
+async def test_no_guest_is_named_after_an_id(office):
+    ivy = (await person(office, "Ivy"))["id"]
+    await office.ask("person_add", name="Lea")
+    admin = await office.admin()
+
+    with refused("known_person"):
+        await office.ask("person_add", name=ivy)
+    with refused("known_person"):
+        await office.ask("person_rename", who="Lea", name=ivy)
+    with refused("known_person"):
+        await admin("invite_person", name="phone", new_person=ivy)
+    with pytest.raises(Conflict) as raised:
+        await add(office, owner=ivy.upper())
+    assert f"--person {ivy}" in raised.value.hint
+
+
+@pytest.mark.parametrize("verb", ["suspend", "remove", "delete", "resume", "show"])
+async def test_a_repeated_script_for_a_deleted_leaver_spares_the_namesake(office, verb):
+    leaver = (await office.ask("person_remove", who="Ivy"))["person"]["id"]
+    await office.ask("person_delete", who="Ivy")
+    hire = (await office.ask("person_add", name="Ivy", is_namesake=True))["person"]["id"]
+
+    with pytest.raises(Conflict) as raised:
+        await office.ask(f"person_{verb}", who="Ivy")
+
+    assert f"{leaver} (deleted)" in raised.value.hint
+    assert (await person(office, hire))["state"] == "active"
+
+
+@pytest.mark.parametrize("action", ["add", "invite"])
+async def test_a_new_hire_with_a_leavers_name_is_led_to_a_namesake(office, action):
+    await office.ask("person_suspend", who="Ivy")
+    give = add(office, owner="Ivy") if action == "add" else office.invite("pc", owner="Ivy")
+
+    with pytest.raises(Conflict) as raised:
+        await give
+
+    assert "nefia person add NAME --namesake" in raised.value.hint
