@@ -185,9 +185,10 @@ class HeldTasks:
         self._durations.append(now - self._began_at)
         if now >= held.lease._time_limit_at:
             self._time_out(held, now)
-            _log.warning(
-                "task %s has ended after its time limit, so its outcome is lost", held.task.id
-            )
+            if outcome.report.outcome == "done":
+                _log.warning(
+                    "task %s has returned after its time limit, so its result is lost", held.task.id
+                )
             return
         held.lease._time_limit_at = math.inf
         self._set_outcome(held, outcome, now)

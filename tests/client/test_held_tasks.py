@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from nefia.client.held_tasks import MAX_TASKS, HeldTasks
-from nefia.client.reports import Outcome
+from nefia.client.reports import AttemptFailed, Outcome
 
 
 def holding(count, **options):
@@ -92,6 +92,16 @@ def test_a_result_after_the_time_limit_fails_even_if_no_thread_has_noticed():
     tasks = holding(1, time_limit=1)
     run(tasks, 0, 2)
     assert sent(tasks, 3) == [("1", "failed")]
+
+
+@pytest.mark.parametrize("has_result", [True, False])
+def test_only_a_late_result_is_logged_as_lost(caplog, has_result):
+    """An `async def` that is cancelled at its time limit has had no result to lose."""
+    tasks = holding(1, time_limit=1)
+    held = tasks.begin(0)
+    cancelled = Outcome.failed(held.task, AttemptFailed("TimeoutError"))
+    tasks.finish(held, Outcome.done(held.task, 7) if has_result else cancelled, 2)
+    assert len(caplog.records) == (2 if has_result else 1)
 
 
 def test_the_time_limit_counts_from_the_start_of_each_task():
