@@ -367,3 +367,22 @@ def test_the_guides_programs(daemon, library, number):
         finally:
             worker.kill()
     assert json.loads(printed) == [each**2 for each in range(100)]
+
+
+@pytest.mark.parametrize("name", ["producer.py", "async_producer.py"])
+def test_the_guides_producers_name_the_error_of_a_dead_task(daemon, name):
+    def do(task, lease):
+        raise ValueError("no such number")
+
+    text = program("docs/guides/queue.md", name).replace("queue=", "max_attempts=1, queue=")
+    argv = [sys.executable, "-c", text.replace("range(100)", "[1]"), daemon.client.socket, "q"]
+    worker = nefia.Worker(nefia.Client(daemon.client.socket), "q", do)
+    thread = threading.Thread(target=worker.run)
+    thread.start()
+    try:
+        ended = subprocess.run(argv, capture_output=True, text=True, timeout=60)
+    finally:
+        worker.stop()
+        thread.join()
+    assert ended.returncode == 1
+    assert "no such number" in ended.stderr

@@ -6,6 +6,7 @@ FILES = {
     "worker.py": "tests/manual/workers.py",
     "django_worker.py": "tests/end_to_end/test_django_worker.py",
     "async_worker.py": "tests/client/test_async_worker.py",
+    "producer.py": "tests/client/test_async_worker.py",
     "async_producer.py": "tests/client/test_async_worker.py",
     "README.md": "tests/manual/test_programs.py",
     "docs/start/python.md": "tests/trials/programs/test_python.py",
