@@ -91,6 +91,10 @@ NOT_BEGUN = "; the command has not begun"
 entries depend on its text."""
 
 
+KEY_IS_TAKEN = "Give each task its own key."
+"""Ends the refusal of a push whose key stands for another task. Log entries depend on its text."""
+
+
 def has_not_begun(error: str) -> bool:
     return error.partition("\n")[0].endswith(NOT_BEGUN)
 
@@ -213,6 +217,9 @@ class OneTask(ReadResult, gc=False):
     detached: DetachedWork | UnsetType = UNSET
     """Present in the answer to `queue_get` while the task is claimed with `detaches`, or has a
     handle."""
+    retried_as: str | UnsetType = UNSET
+    """Present in the answer to `queue_get` if the task has failed, and a retry has repeated it as
+    the new task with this id."""
 
 
 class Pushed(Struct, gc=False):
@@ -313,6 +320,9 @@ class Swept(Struct):
     overtaken: list[str] | UnsetType = UNSET
     """The ids of the tasks that a retry skips, since a later task has run on their host. Absent if
     there are none."""
+    stopping: list[str] | UnsetType = UNSET
+    """The ids of the affected tasks that a cancellation leaves unfinished, until a worker has
+    stopped their commands. Absent if there are none."""
 
 
 class WatchedTask(Struct):
@@ -598,7 +608,8 @@ class QueueCancel(Change[OneTask]):
 
 
 class QueueRetry(Change[OneTask]):
-    """Requeue a dead or cancelled task."""
+    """Requeue a dead or cancelled task. A task that waits for its next attempt becomes ready at
+    once, and keeps its place (feature level 12)."""
 
     action = "queue_retry"
     id: TaskId

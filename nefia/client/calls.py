@@ -299,7 +299,7 @@ async def cancel(self: Caller, task_id: str, *, request_id: str | None = None) -
 
 
 async def retry(self: Caller, task_id: str, *, request_id: str | None = None) -> Task:
-    """Requeue a dead or cancelled task."""
+    """Requeue a dead or cancelled task, or end the pause before a task's next attempt."""
     return (await self._change(api.QueueRetry(task_id), request_id)).task
 
 

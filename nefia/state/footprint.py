@@ -31,6 +31,7 @@ from nefia.state.records import (
     Session,
     SessionOutcome,
     Slot,
+    StoppingOutcome,
     Task,
     TasksOutcome,
     TunnelOutcome,
@@ -189,7 +190,7 @@ def of_outcome(outcome: Outcome) -> int:
     match outcome:
         case LeasesOutcome(leases):
             return REQUEST_BYTES + LEASE_BYTES * len(leases)
-        case OvertakenOutcome(overtaken=numbers):
+        case OvertakenOutcome(overtaken=numbers) | StoppingOutcome(stopping=numbers):
             return REQUEST_BYTES + NUMBER_BYTES * len(numbers)
         case SessionOutcome(session):
             return REQUEST_BYTES + of_session(session)

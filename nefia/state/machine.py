@@ -767,6 +767,10 @@ class Machine:
         """Tell whether a later task, which has gone, has done the work of this failed one."""
         return self._queue.failed.is_redone(task)
 
+    def retried_as(self, task: Task) -> int | None:
+        """Return the number of the task that repeats this failed one. It may have been evicted."""
+        return self._queue.retried_as(task, self.time_ms)
+
     def list_tasks(
         self,
         queue: str = "",

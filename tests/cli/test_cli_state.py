@@ -206,6 +206,13 @@ class TestQueue:
         )
         assert result.stdout == said
 
+    def test_commands_that_still_run_do_not_count_as_cancelled(self, tmp_path: Path) -> None:
+        answer = {"matched": 5, "affected": 5, "cursor": None, "stopping": ["17", "18"]}
+        result, _ = ask(tmp_path, "queue_cancel_all", answer, "queue", "cancel", "--state=leased")
+        assert "3 cancelled" in result.stdout
+        assert "17" in result.stdout
+        assert "18" in result.stdout
+
     def test_an_error_after_the_first_batch_says_what_was_done(self, tmp_path: Path) -> None:
         unknown = OutcomeUnknown("the leader is gone", request_id="mine/3")
         batches = [{"matched": 3, "affected": 3, "cursor": "3"}, unknown]

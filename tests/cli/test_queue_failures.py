@@ -6,6 +6,7 @@ from datetime import UTC, datetime
 import pytest
 
 from nefia.api.queue import lease_expiry
+from nefia.base.errors import Conflict
 from nefia.cli.queue.result import OUTCOME_UNKNOWN
 from nefia.client.reports import DROPPED
 from tests.cli.fake_daemon import TASK, FakeDaemon, run
@@ -114,6 +115,15 @@ def test_one_runs_again_by_its_id(tmp_path):
         assert "has not failed" in run("queue", "retry", "--failed", "1").stderr
         assert run("queue", "retry", "--failed", "4").exit_code == 0
     assert changes(daemon) == [("rebooted", "retry-of-4")]
+
+
+@pytest.mark.parametrize(("task_id", "has_failed"), [("2", True), ("1", False), ("8", False)])
+def test_a_plain_retry_of_a_failed_command_names_the_option(tmp_path, task_id, has_failed):
+    with daemon_with(tmp_path, FLEET) as daemon:
+        daemon.answers["queue_retry"] = Conflict("It is not dead or cancelled.")
+        refused = run("queue", "retry", task_id)
+    assert "not dead or cancelled" in refused.stderr
+    assert (f"`nefia queue retry --failed {task_id}`" in refused.stderr) == has_failed
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ from itertools import count
 
 import trio
 
-from nefia.api.queue import NOT_BEGUN
+from nefia.api.queue import NOT_BEGUN, key_of_copy
 from nefia.api.remarks.tasks import CommandOverdue, HostHeldUp
 
 _slots = count()
@@ -85,3 +85,43 @@ async def test_a_list_names_the_failure_whose_later_success_has_gone(alone):
     assert "redone" not in await alone.ask("n1", "queue_list")
     await alone.ask("n1", "queue_remove", ids=["2"])
     assert (await alone.ask("n1", "queue_list"))["redone"] == ["1"]
+
+
+async def test_the_retry_that_status_names_resumes_a_host_at_once_and_in_order(alone):
+    for version in ("v1", "v2"):
+        await alone.push("n1", version, queue="fleet", host="web-1")
+    first = claim(alone)
+    await trio.sleep(0.1)
+    error = f"ssh: exit code 255{NOT_BEGUN}"
+    await alone.ask("n1", "queue_fail", error=error, retry_after="5m", **lease_of(first))
+    second = claim(alone)
+    await trio.sleep(1)
+    [notice] = alone.up["n1"].node.status().find(HostHeldUp)
+
+    await alone.ask("n1", "queue_retry", id="1")
+    await trio.sleep(0.1)
+    assert lease_of(second)["id"] == "1"
+    assert "nefia queue retry 1" in notice.first_step()
+
+
+async def test_a_failed_task_names_its_copy(alone):
+    await alone.push("n1", "install", queue="fleet", host="web-1")
+    call = claim(alone)
+    await trio.sleep(0.1)
+    await alone.ask("n1", "queue_ack", result={"exit_code": 1}, **lease_of(call))
+    assert "retried_as" not in await alone.ask("n1", "queue_get", id="1")
+    await alone.push("n1", "install", queue="fleet", host="web-1", key=key_of_copy("", "1"))
+    assert (await alone.ask("n1", "queue_get", id="1"))["retried_as"] == "2"
+
+
+async def test_a_cancellation_in_bulk_names_the_commands_that_still_run(alone):
+    for host in ("web-1", "web-2", "web-3"):
+        await alone.push("n1", "upgrade", queue="fleet", host=host)
+    calls = [claim(alone, detaches=True, host=host) for host in ("web-1", "web-2", "web-3")]
+    await trio.sleep(0.1)
+    for call in calls[:2]:
+        await alone.ask("n1", "queue_detach", handle="run", **lease_of(call))
+    one = await alone.ask("n1", "queue_cancel_all", state="leased", host="web-1")
+    assert (one["affected"], one["stopping"]) == (1, ["1"])
+    rest = await alone.ask("n1", "queue_cancel_all", state="leased")
+    assert (rest["affected"], rest["stopping"]) == (2, ["2"])

@@ -73,6 +73,7 @@ def request(peer):
         (records.Slot("s", 1, records.Request("id", b"", 0, records.LeasesOutcome(()))), 10),
         (records.Request("id", b"", 0, records.KvRefusal("not_found", "")), 8),
         (records.Request("id", b"", 0, records.OvertakenOutcome(2, 1, None, (7,))), 11),
+        (records.Request("id", b"", 0, records.StoppingOutcome(2, 2, None, (7,))), 11),
     ],
 )
 def test_a_value_that_the_previous_release_would_call_corrupt_raises_the_format(record, expected):

@@ -96,6 +96,25 @@ def test_a_retry_holds_up_its_own_host_and_no_other(fleet):
     fleet.run(v2)
 
 
+@pytest.mark.parametrize("kind", [c.FailTask, c.PostponeTask])
+def test_a_retry_ends_the_pause_and_keeps_the_place(fleet, kind):
+    v1 = fleet.push()
+    fleet.claims()
+    fleet.fail(v1, kind=kind, after_ms=300_000)
+    v2 = fleet.push()
+    fleet.wait(1000)
+    attempt = fleet.task(v1).attempt
+    assert fleet.driver.refused(c.RetryTask(str(v1))) == "conflict"  # As below feature level 12.
+    assert fleet.driver.task(c.RetryTask(str(v1), hastens=True)).attempt == attempt
+    fleet.run(v1)
+    fleet.run(v2)
+
+
+def test_a_retry_does_not_end_the_delay_of_a_push(fleet):
+    delayed = fleet.push(delay_ms=300_000)
+    assert fleet.driver.refused(c.RetryTask(str(delayed), hastens=True)) == "conflict"
+
+
 def test_priority_orders_only_different_hosts(fleet):
     v1 = fleet.push()
     fleet.push(priority=9)
@@ -268,6 +287,7 @@ def test_the_new_commands_need_level_12():
     assert c.Exchange(QUEUE, (c.ReturnTask("1", 1),), None).needed_level == 11
     assert c.SweepTasks("dead", in_place=True).needed_level == 12
     assert c.RetryTask("1", in_place=True).needed_level == 12
+    assert c.RetryTask("1", hastens=True).needed_level == 12
 
 
 def test_a_claim_reads_no_more_tasks_behind_a_long_line(fleet, monkeypatch):

@@ -59,6 +59,7 @@ from nefia.state.records import (
     SpentKey,
     StateLimit,
     Statement,
+    StoppingOutcome,
     SuccessBlock,
     SweepOutcome,
     Task,
@@ -157,6 +158,7 @@ OUTCOMES: tuple[Outcome, ...] = (
     AnswerOutcome(b"{}"),
     LeasesOutcome(((7, 41), (9, 42))),
     OvertakenOutcome(3, 1, None, (7, 9)),
+    StoppingOutcome(3, 3, None, (7, 9)),
 )
 
 PASSKEY = Passkey("1f", Identity.local("ada"), "vpn.example.com", b"key", 7, 1, 2)

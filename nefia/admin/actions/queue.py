@@ -65,6 +65,7 @@ from nefia.state.queue.order import HostOrders
 from nefia.state.records import (
     ExchangeOutcome,
     OvertakenOutcome,
+    StoppingOutcome,
     SweepOutcome,
     Task,
     TasksOutcome,
@@ -159,6 +160,8 @@ def _swept(_: Views, __: object, outcome: SweepOutcome) -> api.Swept:
     swept = api.Swept(outcome.matched, outcome.affected, outcome.cursor)
     if isinstance(outcome, OvertakenOutcome):
         swept.overtaken = [str(number) for number in outcome.overtaken]
+    if isinstance(outcome, StoppingOutcome):
+        swept.stopping = [str(number) for number in outcome.stopping]
     return swept
 
 
@@ -350,7 +353,7 @@ class QueueActions:
 
     @proposes(api.QueueRetry, _changed_task)
     def retry(self, request: api.QueueRetry) -> Command:
-        return RetryTask(request.id, request.in_place)
+        return RetryTask(request.id, request.in_place, hastens=self._keeps_order)
 
     def _sweep(self, request: api.Sweep) -> Command:
         in_place = isinstance(request, api.QueueRetryAll) and self._keeps_order
@@ -381,6 +384,8 @@ class QueueActions:
             answer.detached = views.detached(detached)
         if machine.host_orders.is_ordered(task):
             answer.order = _place_in_order(machine.host_orders, task)
+        if copy := machine.retried_as(task):
+            answer.retried_as = str(copy)
         return answer
 
     @performs(api.QueueList)

@@ -230,8 +230,9 @@ class HostHeldUp(Notice, tag="host_held_up"):
 
     headline = "a retry holds up a host in the queue {queue}"
     step = (
-        "read the error with `nefia queue show {task}`, and repair the cause. If the command is no "
-        "longer needed, run `nefia queue cancel {task}`, and the later ones run"
+        "read the error with `nefia queue show {task}`, repair the cause, and run `nefia queue "
+        "retry {task}` to resume at once. If the command is no longer needed, run `nefia "
+        "queue cancel {task}`, and the later ones run"
     )
     scope = "cluster"
     is_replicated = True

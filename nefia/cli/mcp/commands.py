@@ -8,6 +8,7 @@ handle is the task's id. They touch only the tasks of the queues that the operat
 import json
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Annotated, Any, TypeAlias
 
 import trio
@@ -18,7 +19,15 @@ from msgspec import to_builtins
 from pydantic import BaseModel, Field
 
 from nefia.api.action import Change
-from nefia.api.queue import OneTask, QueueCancel, QueueGet, QueuePushMany, Task, TaskParams
+from nefia.api.queue import (
+    KEY_IS_TAKEN,
+    OneTask,
+    QueueCancel,
+    QueueGet,
+    QueuePushMany,
+    Task,
+    TaskParams,
+)
 from nefia.api.sessions import SessionTouch
 from nefia.api.values import Json
 from nefia.base.errors import (
@@ -41,6 +50,7 @@ from nefia.cli.mcp.reports import (
     summary_of,
 )
 from nefia.cli.mcp.tools import DaemonGateway, TaskId
+from nefia.cli.queue.attempts import MAX_OUTPUT_BYTES
 from nefia.cli.queue.failures import copy_of
 from nefia.cli.queue.outcomes import PAUSE_SECONDS_PER_TASK
 from nefia.cli.queue.payload import Payload
@@ -146,12 +156,16 @@ class Commands:
             require_plain_name("the host", name)
         # These are the keys of `nefia queue push --hosts`.
         tasks = [TaskParams(Json.of(payload), queue, name, key=f"{key}/{name}") for name in names]
-        pushed = await self._gateway.ask_through_failover(QueuePushMany(tuple(tasks)))
+        try:
+            pushed = await self._gateway.ask_through_failover(QueuePushMany(tuple(tasks)))
+        except Conflict as refusal:
+            if refusal.message.endswith(KEY_IS_TAKEN):
+                raise _key_conflict(key, changed=False) from refusal
+            raise
         for task in pushed.json["tasks"]:
             # Below feature level 12, the daemon answers such a push with the other command's task.
             if task.get("payload", payload) != payload:
-                message = f"task {task['id']} has the key {json.dumps(key)} and another command"
-                raise Conflict(message, hint="use a new key", changed=pushed.result.changed)
+                raise _key_conflict(key, changed=pushed.result.changed)
         ids = [task.id for task in pushed.result.tasks]
         findings = await self._follow(dict(zip(ids, names, strict=True)), deadline, context)
         if pushed.result.changed:
@@ -182,7 +196,9 @@ class Commands:
         wait_seconds: _WaitSeconds = DEFAULT_WAIT_SECONDS,
     ) -> Report:
         deadline = trio.current_time() + wait_seconds
-        tasks = [answer.task for answer in await self._tasks(ids)]
+        asked = await self._tasks(ids)
+        newest = [await self._newest_run(answer) for answer in asked]
+        tasks = sorted(newest, key=lambda task: int(task.id))
         has_changed = False
         # The end of an earlier command would let the next one begin on its host.
         for task in reversed(tasks):
@@ -190,7 +206,8 @@ class Commands:
                 with suppress(Conflict):  # It has just ended, and the report says how.
                     await self._change(QueueCancel(task.id), has_changed)
                     has_changed = True
-        return report_of(await self._follow(_hosts_of(tasks), deadline, context))
+        hosts = _hosts_of([answer.task for answer in asked])
+        return report_of(await self._follow(hosts, deadline, context))
 
     async def retry(
         self,
@@ -249,6 +266,13 @@ class Commands:
         answers = [await self._task(each) for each in dict.fromkeys(ids)]
         return sorted(answers, key=lambda answer: int(answer.task.id))
 
+    async def _newest_run(self, answer: OneTask) -> Task:
+        """Return the last of a command's retries that is still kept, or else the command."""
+        with suppress(NotFound):
+            while answer.retried_as:
+                answer = await self._task(answer.retried_as)
+        return answer.task
+
     def _allowed(self, answer: OneTask) -> OneTask:
         self._require_named(answer.task.queue, f"the queue of task {answer.task.id}")
         return answer
@@ -267,46 +291,76 @@ class Commands:
     ) -> list[Finding]:
         """Look at the commands until all have ended, or until the deadline, but at least once.
 
-        `hosts` has each command's host by its id, or "" if the caller does not know it.
+        `hosts` has each command's host by its id, or "" if the caller does not know it. A command
+        that was retried gives way to its retry, or an agent would cure the same host twice.
         """
-        findings = {each: Finding(each, host, State.UNREADABLE) for each, host in hosts.items()}
+        findings = [Finding(each, host, State.UNREADABLE) for each, host in hosts.items()]
         progress = _Progress(context)
         pause = pauses(POLL_SECONDS)
         while True:
-            await self._look(findings)
-            await progress.report(list(findings.values()))
+            findings = _distinct(await self._look(findings))
+            await progress.report(findings)
             unfinished = _unfinished(findings)
             remaining = deadline - trio.current_time()
             if not unfinished or remaining <= 0:
-                return list(findings.values())
+                return findings
             await trio.sleep(min(next(pause) + PAUSE_SECONDS_PER_TASK * len(unfinished), remaining))
 
-    async def _look(self, findings: dict[str, Finding]) -> None:
-        """Bring the findings up to date. A failover is no error, since the commands go on."""
-        unfinished = _unfinished(findings)
-        for position, old in enumerate(unfinished):
+    async def _look(self, findings: Sequence[Finding]) -> list[Finding]:
+        """Return the findings as they are now. A failover is no error, since the commands go on."""
+        seen: list[Finding] = []
+        try:
+            for old in findings:
+                seen.append(old if old.state.is_final else await self._look_at(old))  # noqa: PERF401
+        except (*TRANSIENT, Overloaded) as error:
+            detail = f"It is not affected, but cannot be read now ({error.code}). Wait again."
+            seen += [
+                old if old.state.is_final else _without_outcome(old, State.UNREADABLE, detail)
+                for old in findings[len(seen) :]
+            ]
+        return seen
+
+    async def _look_at(self, old: Finding) -> Finding:
+        """Return what has become of a command, or of its newest retry."""
+        while True:
             try:
-                answer = await self._gateway.ask(QueueGet(old.id))
-            except (*TRANSIENT, Overloaded) as error:
-                detail = f"It is not affected, but cannot be read now ({error.code}). Wait again."
-                for each in unfinished[position:]:
-                    findings[each.id] = Finding(each.id, each.host, State.UNREADABLE, detail)
-                return
+                answer = self._allowed((await self._gateway.ask(QueueGet(old.id))).result)
             except NotFound as error:
                 if not error.details.get("is_gone"):
                     raise
                 detail = "Its outcome is no longer kept. Check the host."
-                findings[old.id] = Finding(old.id, old.host, State.UNKNOWN, detail)
-            else:
-                findings[old.id] = finding_of(self._allowed(answer.result))
+                return _without_outcome(old, State.UNKNOWN, detail)
+            finding = replace(finding_of(answer), retry_of=old.retry_of)
+            if not answer.retried_as:
+                return finding
+            old = replace(finding, id=answer.retried_as, retry_of=old.retry_of or old.id)
+
+
+def _without_outcome(old: Finding, state: State, detail: str) -> Finding:
+    return Finding(old.id, old.host, state, detail, retry_of=old.retry_of)
+
+
+def _distinct(findings: Sequence[Finding]) -> list[Finding]:
+    """A caller may name both a command and its retry. Keep the finding that names both."""
+    by_id: dict[str, Finding] = {}
+    for each in findings:
+        if each.id not in by_id or not by_id[each.id].retry_of:
+            by_id[each.id] = each
+    return list(by_id.values())
+
+
+def _key_conflict(key: str, changed: bool) -> Conflict:
+    """Name the agent's own key. The daemon's refusal has the task's key, which adds the host."""
+    message = f"the key {json.dumps(key)} was already used for another command"
+    return Conflict(message, hint="use a new key", changed=changed)
 
 
 def _hosts_of(tasks: Sequence[Task]) -> dict[str, str]:
     return {task.id: task.host for task in tasks}
 
 
-def _unfinished(findings: dict[str, Finding]) -> list[Finding]:
-    return [each for each in findings.values() if not each.state.is_final]
+def _unfinished(findings: Sequence[Finding]) -> list[Finding]:
+    return [each for each in findings if not each.state.is_final]
 
 
 class _Progress:
@@ -374,15 +428,16 @@ COMMAND_TOOLS = (
         "Wait until the commands have ended or `wait_seconds` are over, and report each host's "
         "state, exit code and the end of its output.\n\nCall it again while `is_finished` is "
         "false. It waits through a change of the cluster's leader. If `is_output_cut` is true, "
-        "{output} has the rest. Results are normally kept for a day.",
+        "{output} has the rest. A command that was retried is shown as its newest retry, with "
+        "`retry_of`. Results are normally kept for a day.",
         _READS,
     ),
     CommandTool(
         Commands.output,
         "A command's output",
         "Read a page of what one command has printed. There is output only once it has ended.\n\n"
-        "Of a very long output only the end is kept, as `omitted_bytes` says. So let a command "
-        "that prints much write to a file on the host, and search that file.",
+        f"Only the last {MAX_OUTPUT_BYTES:,} bytes are kept, and `omitted_bytes` counts the rest. "
+        "So let a command that prints much write to a file on the host, and search that file.",
         _READS,
     ),
     CommandTool(

@@ -57,12 +57,15 @@ class Finding:
     omitted_bytes: int = 0
     error: str = ""
     finished_at: str | None = None
+    retry_of: str | None = None
 
 
 def finding_of(answer: OneTask) -> Finding:
     task = answer.task
     result = CommandResult.in_task(task)
     state, detail = _judged(answer, result)
+    if answer.retried_as:
+        detail = f"This is an earlier run. It was retried as command {answer.retried_as}."
     has_exit_code = result is not None and not result.is_outcome_unknown
     error, output = _texts_of(task, result)
     return Finding(
@@ -169,6 +172,9 @@ class HostReport(BaseModel):
     """One command on one host."""
 
     id: str
+    retry_of: str | None = Field(
+        description="The failed command that you asked about, if this is its newest retry."
+    )
     host: str
     state: State
     exit_code: int | None
@@ -225,6 +231,7 @@ def page_of(finding: Finding, offset: int, limit: int) -> OutputPage:
 def _shown(finding: Finding, output: str, error: str) -> HostReport:
     return HostReport(
         id=finding.id,
+        retry_of=finding.retry_of,
         host=finding.host,
         state=finding.state,
         exit_code=finding.exit_code,

@@ -369,7 +369,8 @@ TOOLS = (
     Tool(
         "queue.retry",
         "Retry a task",
-        "Requeue a dead or cancelled task, so that a worker runs it again.\n\nA command that has "
+        "Requeue a dead or cancelled task, so that a worker runs it again. A task that waits "
+        "for its next attempt, as for a host that was down, gets it now.\n\nA command that has "
         "run and failed is `done`, and needs the tool that runs failed commands again, if the "
         "operator has offered it. The cluster's history has no events about tasks, so tell the "
         "operator which task you have retried.",

@@ -8,12 +8,13 @@ import json
 import math
 import time
 from collections.abc import Container, Iterator, Sequence
+from contextlib import suppress
 
 from msgspec.structs import replace
 
 from nefia.api import queue as api
 from nefia.api.values import MAX_PAGE_RECORDS, Duration, Json
-from nefia.base.errors import Conflict
+from nefia.base.errors import Conflict, NefiaError
 from nefia.base.text import listed
 from nefia.cli.framework import Setup
 from nefia.cli.output import json_line, note, show
@@ -63,6 +64,21 @@ def retry_one(setup: Setup, task_id: str) -> None:
         raise Conflict(f"task {task.id} is {task.state}, and has not failed")
     ids = _run_again(setup, [task], in_place=())
     show(_counts([task], ids, overtaken=[]), f"Failed tasks: {len(ids)} retried.")
+
+
+def suggest_option(setup: Setup, task_id: str, refusal: Conflict) -> None:
+    """Add a hint to the refusal of a plain retry, if `--failed` would run the task again."""
+    with suppress(NefiaError):  # The refusal matters more than its hint.
+        task = setup.call(api.QueueGet(task_id)).task
+        if task.state == "done" and has_failed(task):
+            what = (
+                "may have succeeded, so check that first"
+                if may_have_succeeded(task)
+                else "has failed"
+            )
+            refusal.hint = (
+                f"Its command {what}. To run it again, use `nefia queue retry --failed {task.id}`."
+            )
 
 
 def retry_all(setup: Setup, request: api.QueueList, payload: Json | None, dry_run: bool) -> None:

@@ -15,7 +15,8 @@ from nefia.api.action import Change
 from nefia.api.sockets import MAX_LINE_BYTES
 from nefia.api.values import MAX_CLAIM_TASKS, Json
 from nefia.base.encodings import decode_text
-from nefia.base.errors import InvalidArgument, NefiaError, TooLarge
+from nefia.base.errors import Conflict, InvalidArgument, NefiaError, TooLarge
+from nefia.base.text import listed
 from nefia.cli.completion import queue_names, task_ids
 from nefia.cli.field_options import field_option
 from nefia.cli.framework import NefiaCommand, Setup, given, pass_setup
@@ -190,13 +191,20 @@ def _change_all(setup: Setup, many: Callable[..., api.Sweep], done: str, **which
     if "" in which.values():  # The cause is often an unset shell variable.
         raise click.UsageError("--queue and --host must not be empty; for all, leave them out.")
     sweep = many(**given(which))
-    matched, affected, overtaken = _change_in_batches(setup, sweep, done)
+    total = _change_in_batches(setup, sweep, done)
+    matched = total.matched
+    affected = total.affected
+    overtaken = total.overtaken or []
+    stopping = total.stopping or []
     counts: dict[str, object] = {"matched": matched, "affected": affected}
     if overtaken:
         counts["overtaken"] = overtaken
         failures.note_overtaken(overtaken, "nefia queue retry ID")
     tried = matched - len(overtaken)
-    summary = f"{tried} would be {done}" if sweep.dry_run else f"{affected} {done}"
+    summary = f"{tried} would be {done}" if sweep.dry_run else f"{affected - len(stopping)} {done}"
+    if stopping:
+        counts["stopping"] = stopping
+        summary += f", and {len(stopping)} still being stopped on their hosts ({listed(stopping)})"
     if affected < tried and not sweep.dry_run:
         is_removal = isinstance(sweep, api.QueueRemoveAll)
         why = "their commands may still run" if is_removal else "other tasks have their keys now"
@@ -204,13 +212,11 @@ def _change_all(setup: Setup, many: Callable[..., api.Sweep], done: str, **which
     show(counts, f"{sweep.state.capitalize()} tasks: {summary}.")
 
 
-def _change_in_batches(setup: Setup, sweep: api.Sweep, done: str) -> tuple[int, int, list[str]]:
-    """Sweep in batches, each a separate write.
-
-    Return the numbers matched and affected, and the ids of the overtaken tasks.
-    """
+def _change_in_batches(setup: Setup, sweep: api.Sweep, done: str) -> api.Swept:
+    """Sweep in batches, each a separate write, and return their sum."""
     matched = affected = 0
     overtaken: list[str] = []
+    stopping: list[str] = []
     while True:
         try:
             step = setup.call(sweep, request_id=f"{setup.request_id}/{sweep.cursor}")
@@ -226,8 +232,9 @@ def _change_in_batches(setup: Setup, sweep: api.Sweep, done: str) -> tuple[int, 
         matched += step.matched
         affected += step.affected
         overtaken += step.overtaken or ()
+        stopping += step.stopping or ()
         if step.cursor is None:
-            return matched, affected, overtaken
+            return api.Swept(matched, affected, None, overtaken, stopping)
         sweep.cursor = step.cursor
 
 
@@ -277,13 +284,22 @@ def cancel(setup: Setup, /, task_id: str | None, abandon: bool, **which: Any) ->
 @changing
 @pass_setup
 def retry(setup: Setup, /, failed: bool, payload: Json | None, **params: Any) -> None:
-    """Requeue a dead or cancelled task, or all of them, or all that have failed."""
+    """Requeue a dead or cancelled task, or all of them, or all that have failed.
+
+    With the ID of a task that waits for its next attempt, it makes that attempt now. The task keeps
+    its place among those of its host.
+    """
     if failed:
         _retry_failed(setup, payload, **params)
     elif payload is not None:
         raise click.UsageError("--payload needs --failed.")
     else:
-        _change_one_or_all(setup, api.QueueRetry, api.QueueRetryAll, "retried", **params)
+        try:
+            _change_one_or_all(setup, api.QueueRetry, api.QueueRetryAll, "retried", **params)
+        except Conflict as refusal:
+            if task_id := params["task_id"]:
+                failures.suggest_option(setup, task_id, refusal)
+            raise
 
 
 def _retry_failed(

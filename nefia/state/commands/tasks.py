@@ -470,10 +470,13 @@ class RetryTask(Command, frozen=True, tag=11):
 
     action = "queue_retry"
     ends_later = True
+    may_differ = frozenset({"hastens"})
 
     id: str
     in_place: Annotated[bool, Since(12)] = False
     """The task keeps its place among those of its host, and is refused if it is overtaken."""
+    hastens: Annotated[bool, Since(12)] = False
+    """A task that waits for its next attempt becomes ready. The leader always sets it."""
 
     def check(self) -> None:
         task_id(self.id)

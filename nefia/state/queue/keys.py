@@ -20,6 +20,7 @@ from typing import TypeAlias
 from msgspec.structs import replace
 from sortedcontainers import SortedList
 
+from nefia.api.queue import KEY_IS_TAKEN
 from nefia.state import footprint
 from nefia.state.commands import DEFAULT_QUEUE, NewTask, PushPeriod, PushTasks
 from nefia.state.limits import MAX_EXPIRIES_PER_APPLY
@@ -53,8 +54,7 @@ def conflict(push: PushTasks, holder_of: Callable[[str, str], Holder | None]) ->
             other = f"Task {holder.number}" if holder else "An earlier task of this push"
             return Refusal(
                 "conflict",
-                f'{other} has the key "{new.key}" and another {difference}. '
-                "Give each task its own key.",
+                f'{other} has the key "{new.key}" and another {difference}. {KEY_IS_TAKEN}',
             )
     return None
 

@@ -6,7 +6,7 @@ retry would overwrite it. So the unfinished tasks of one queue and host stand in
 Priority decides between the lines.
 
 A task's *place* is the time at which it first became due, and then its number. It keeps that place
-through failed attempts and through a retry in bulk. A retry by id gives it a new place at the end.
+through failed attempts and through a retry in bulk. A retry by id puts a finished task at the end.
 A finished task is *overtaken* once a task with a later place has run, or may have run.
 
 The lines are kept for all queues, since the first `ClaimInOrder` could not build them in bounded

@@ -11,6 +11,7 @@
 | leased             | postponement, with a delay       | pending, with an attempt less |
 | pending, dead      | a late ack in an exchange        | done                          |
 | pending, leased    | cancel                           | cancelled                     |
+| pending            | retry, between two attempts      | pending, and ready at once    |
 | dead, cancelled    | retry                            | pending, with attempt 0       |
 | done, dead, canc.  | the end of its retention         | removed                       |
 | done               | eviction, if it has succeeded    | removed                       |
@@ -47,7 +48,7 @@ from sys import intern
 
 from msgspec.structs import replace
 
-from nefia.api.queue import lease_expiry
+from nefia.api.queue import key_of_copy, lease_expiry
 from nefia.state import commands, footprint
 from nefia.state.commands import DEFAULT_QUEUE, NewTask
 from nefia.state.limits import (
@@ -66,7 +67,7 @@ from nefia.state.migrations import entries_format3
 from nefia.state.queue import keys
 from nefia.state.queue.dead import DeadTasks, exit_code_of
 from nefia.state.queue.detached import ABANDONED, AWAITS_STOP, WORKER_VANISHED, DetachedTasks
-from nefia.state.queue.failed import FailedTasks, cut
+from nefia.state.queue.failed import FailedTasks, cut, has_failed
 from nefia.state.queue.finished import FinishedTasks
 from nefia.state.queue.index import (
     ANY,
@@ -102,6 +103,7 @@ from nefia.state.records import (
     QueueStats,
     Refusal,
     SpentKey,
+    StoppingOutcome,
     SweepOutcome,
     Task,
     TaskRetention,
@@ -769,6 +771,8 @@ class Queue:
         task = self.find(command.id)
         if isinstance(task, Refusal):
             return task
+        if command.hastens and task.state is PENDING and task.token and task.run_at_ms > now:
+            return self._hasten(task, now)
         if task.state not in (DEAD, CANCELLED):
             return Refusal(
                 "conflict", f"Task {task.id} is {task.state.value}, not dead or cancelled."
@@ -795,6 +799,11 @@ class Queue:
         self.order.move(task, place_ms)
         return self._change(task, requeued)
 
+    def _hasten(self, task: Task, now: int) -> Outcome:
+        """End the pause before a task's next attempt. It keeps its place, and its attempts."""
+        self.order.move(task, self.order.place_ms(task))
+        return self._change(task, replace(task, run_at_ms=now, updated_ms=now))
+
     def sweep(self, command: commands.SweepTasks, now: int) -> Outcome:
         """Retry or cancel each matching task.
 
@@ -811,6 +820,9 @@ class Queue:
         affected = sum(isinstance(outcome, TasksOutcome) for outcome in outcomes)
         if overtaken:
             return OvertakenOutcome(len(tasks), affected, cursor, tuple(overtaken))
+        stopping = [task.number for task in tasks if self.detached.is_cancelled(task)]
+        if stopping and not command.dry_run:
+            return StoppingOutcome(len(tasks), affected, cursor, tuple(stopping))
         return SweepOutcome(len(tasks), affected, cursor)
 
     def remove_matching(self, command: commands.RemoveMatchingTasks, _: int) -> Outcome:
@@ -1021,6 +1033,15 @@ class Queue:
         number = task_number(task_id)
         task = None if number is None else self.table.get(number)
         return task or Refusal("not_found", f"There is no task {task_id}.")
+
+    def retried_as(self, task: Task, now: int) -> int | None:
+        """See `Machine.retried_as`."""
+        if not has_failed(task):
+            return None
+        key = key_of_copy(task.key, task.id)
+        spent = self.spent.find(task.queue, key, now)
+        number = spent.number if spent else self.index.by_key.get((task.queue, key), 0)
+        return number if number > task.number else None  # Anybody may push with such a key.
 
     def page(
         self, queue: str, state: TaskState | None, host: str, limit: int, after: int

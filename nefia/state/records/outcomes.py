@@ -96,6 +96,12 @@ class OvertakenOutcome(SweepOutcome, frozen=True, tag=112):
     overtaken: tuple[int, ...]
 
 
+class StoppingOutcome(SweepOutcome, frozen=True, tag=113):
+    """The outcome of a cancellation in bulk, if the work of these tasks has yet to be stopped."""
+
+    stopping: tuple[int, ...]
+
+
 HINTS = {
     "not_found": "Check the id. Finished tasks and expired sessions are removed after a while.",
     "lease_lost": "Claim again; another worker may have the task by now.",
@@ -192,6 +198,7 @@ Outcome: TypeAlias = (
     | LeasesOutcome
     | PushedOutcome
     | OvertakenOutcome
+    | StoppingOutcome
 )
 
 
@@ -239,7 +246,7 @@ class Request(Value, Record, frozen=True):
             return KeyValue.stored.level
         if isinstance(self.outcome, AnswerOutcome | LeasesOutcome):
             return SAFE_DEFAULTS_LEVEL
-        if isinstance(self.outcome, OvertakenOutcome):
+        if isinstance(self.outcome, OvertakenOutcome | StoppingOutcome):
             return TRIALS_LEVEL
         return max(4 if isinstance(self.delivery, str) else 0, Record.level_of_values(self))
 
@@ -261,7 +268,7 @@ class Request(Value, Record, frozen=True):
                 return RECORD_OVERHEAD_BYTES
             case ApplicationOutcome(result) | AnswerOutcome(result):
                 return OUTCOME_OVERHEAD_BYTES + len(result)
-            case OvertakenOutcome(overtaken=numbers):
+            case OvertakenOutcome(overtaken=numbers) | StoppingOutcome(stopping=numbers):
                 return OUTCOME_OVERHEAD_BYTES + NUMBER_BYTES * len(numbers)
         return OUTCOME_OVERHEAD_BYTES
 

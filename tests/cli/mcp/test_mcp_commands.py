@@ -20,6 +20,7 @@ from nefia.cli.mcp import commands, tools
 from nefia.cli.mcp.models import NOTICE
 from nefia.cli.mcp.reports import NEVER_BEGUN
 from nefia.cli.mcp.server import build
+from nefia.cli.queue.attempts import MAX_OUTPUT_BYTES
 from nefia.cli.queue.result import OUTCOME_UNKNOWN
 from tests.cli.mcp.stdio_agent import done
 from tests.cli.mcp.tools import OF_COMMANDS
@@ -194,6 +195,8 @@ async def test_a_key_runs_nothing_twice(queue):
     assert "started nothing" in again["summary"]
     assert "started nothing" not in first["summary"]
     assert other.startswith("conflict: ")
+    assert '"k"' in other
+    assert "k/web-1" not in other
     assert [(it["host"], it["payload"]) for it in queue.tasks()] == [
         ("web-1", "uptime"),
         ("web-2", "uptime"),
@@ -357,6 +360,12 @@ async def test_the_pages_make_up_the_output(queue):
     assert beyond.startswith("invalid_argument: ")
 
 
+async def test_the_agent_is_told_how_much_output_is_kept(queue):
+    async with queue.agent() as client:
+        tools = {each.name: each for each in (await client.list_tools()).tools}
+    assert f"{MAX_OUTPUT_BYTES:,} bytes" in tools["nefia.command.output"].description
+
+
 async def test_a_whole_fleet_cannot_fill_an_agents_context(queue):
     hosts = [f"web-{each}" for each in range(commands.MAX_HOSTS)]
     async with queue.agent() as client:
@@ -496,6 +505,34 @@ async def test_a_repeated_retry_runs_the_command_once_more(queue, fail):
     assert [(it["host"], it["payload"]) for it in queue.tasks()] == [
         ("web-1", "apt-get upgrade")
     ] * 3
+
+
+@pytest.mark.quick
+async def test_a_cured_host_is_shown_with_its_newest_retry(queue):
+    async with queue.agent() as client:
+        ids = ids_in(await run(client))
+        for output in ("first\n", "second\n"):
+            queue.exit(1, output)
+            ids += ids_in(await done(client, "command.retry", ids=ids[-1:], wait_seconds=0))
+        assert states(await look(client, ids[0])) == ["waiting"]
+        queue.exit(0)
+        both = ids[2], ids[0]
+        for report in (await look(client, ids[0]), await run(client), await look(client, *both)):
+            [shown] = report["commands"]
+            assert (shown["id"], shown["state"]) == (ids[2], "succeeded")
+            assert shown["retry_of"] == ids[0]
+        page = await done(client, "command.output", id=ids[0])
+    assert (page["untrusted"]["output"], page["state"]) == ("first\n", "failed")
+    assert ids[1] in page["detail"]
+
+
+async def test_a_cancellation_reaches_the_retry(queue):
+    task_id = queue.push()
+    queue.exit(1)
+    async with queue.agent() as client:
+        await done(client, "command.retry", ids=[task_id], wait_seconds=0)
+        await done(client, "command.cancel", ids=[task_id], wait_seconds=0)
+    assert [it["state"] for it in queue.tasks()] == ["done", "cancelled"]
 
 
 @pytest.mark.parametrize(
