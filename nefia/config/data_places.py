@@ -1,5 +1,6 @@
 """Finds the directories behind a service's `data` and `shared_data`."""
 
+import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 
@@ -57,3 +58,12 @@ def local_data_of(services: Iterable[ServiceConfig]) -> dict[str, list[str]]:
 
 def layout_of(places: Mapping[str, Iterable[Place]]) -> dict[str, list[str]]:
     return {name: [each.path for each in its] for name, its in places.items()}
+
+
+def token_file(token: str) -> str:
+    """Return the name of the file that marks a share (`services.data.directories`)."""
+    return f".nefia-{token}"
+
+
+def is_token_file(name: str) -> bool:
+    return re.fullmatch(r"\.nefia-[0-9a-f]{32}", name) is not None

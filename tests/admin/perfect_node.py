@@ -70,6 +70,7 @@ class Node:
     feature_level = FEATURES
     configuration = SimpleNamespace(ids=("n1", "n2", "n3"))
     scheduler = SimpleNamespace(status=lambda service: None)
+    drift_monitor = SimpleNamespace(apply_files=lambda service: None)
 
     @property
     def services(self) -> _Services:

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from nefia.config.data_places import Place
+from nefia.config.data_places import Place, token_file
 from nefia.services.data import directories
 
 TOKEN = "0123456789abcdef" * 2
@@ -57,7 +57,7 @@ def test_an_empty_directory_stays_empty_for_initdb(tmp_path):
 
 
 def test_a_link_in_a_share_is_not_followed(shop, tmp_path):
-    (shop / directories.token_file(TOKEN)).symlink_to(tmp_path / "other")
+    (shop / token_file(TOKEN)).symlink_to(tmp_path / "other")
     with pytest.raises(FileExistsError):
         directories.mark(Place(str(shop), is_shared=True), TOKEN)
     assert not (tmp_path / "other").exists()
@@ -157,7 +157,7 @@ assert has_mark(place, {TOKEN!r})
 """
     squashed = ["setpriv", "--bounding-set=-dac_override,-dac_read_search"]
     subprocess.run([*squashed, sys.executable, "-c", script], check=True)
-    assert (tmp_path / directories.token_file(TOKEN)).stat().st_uid == 65534
+    assert (tmp_path / token_file(TOKEN)).stat().st_uid == 65534
 
 
 @pytest.mark.parametrize("is_of_0_10_0", [False, True])
@@ -166,7 +166,7 @@ def test_a_clean_up_by_age_leaves_the_token_of_a_share_alone(shop, test, is_of_0
     if not shutil.which("faketime"):
         pytest.skip("needs faketime")
     share = Place(str(shop), is_shared=True)
-    token = shop / directories.token_file(TOKEN)
+    token = shop / token_file(TOKEN)
     if is_of_0_10_0:
         token.touch(0o444)
         assert directories.has_mark(share, TOKEN)

@@ -9,7 +9,7 @@ import pytest
 from nefia.base import linux
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import Permission
-from nefia.config.data_places import Place
+from nefia.config.data_places import Place, token_file
 from nefia.config.schema.services import HookConfig
 from nefia.services.data import directories, disk
 
@@ -21,7 +21,7 @@ async def test_it_tells_what_the_directory_has(tmp_path):
     reader = disk.Disk(TrioNodeClock())
     assert await reader.places_of(HookConfig(name="shop", shared_data=(share.path,))) == [share]
     assert not await reader.has_mark(share, TOKEN)
-    (tmp_path / directories.token_file(TOKEN)).touch()
+    (tmp_path / token_file(TOKEN)).touch()
     assert await reader.has_mark(share, TOKEN)
     assert not await reader.has_files(share.path)
     empty = await reader.digest(share.path)

@@ -14,7 +14,6 @@ import grp
 import hashlib
 import os
 import pwd
-import re
 import stat
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -24,10 +23,9 @@ from pathlib import Path
 from attrs import frozen
 
 from nefia.base import linux
-from nefia.config.data_places import Place
+from nefia.config.data_places import Place, is_token_file, token_file
 
 TOKEN_BYTES = 16
-_TOKEN_FILE = re.compile(r"\.nefia-[0-9a-f]{32}")
 _TOKEN_TEXT = b"nefia starts a service on this share only while it finds this file. Keep it.\n"
 _TOKEN_MODIFIED_AT = calendar.timegm((2100, 1, 1, 0, 0, 0))
 _TOKEN_READ_AT = _TOKEN_MODIFIED_AT + 24 * 3600
@@ -54,14 +52,6 @@ def _attribute(path: str, token: str) -> str:
     So is the path, since two declared paths may lead to one directory.
     """
     return f"user.nefia.{hashlib.sha256(os.fsencode(path)).hexdigest()[:16]}.{token}"
-
-
-def token_file(token: str) -> str:
-    return f".nefia-{token}"
-
-
-def is_token_file(name: str) -> bool:
-    return _TOKEN_FILE.fullmatch(name) is not None
 
 
 @contextmanager

@@ -14,10 +14,10 @@ from pathlib import Path
 
 from nefia.config import units
 from nefia.config.compared import OF_INSTALLER, real_paths
+from nefia.config.data_places import is_token_file
 from nefia.config.packages import package_of
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.config.validation.unit_data import STATE
-from nefia.services.data.directories import is_token_file
 
 LASTING = (STATE, Path("/var/spool"))
 """Elsewhere, as in /srv and /opt, a changed file may just as well be somebody's deployment."""
@@ -76,7 +76,8 @@ def last_change(config: SystemdConfig, code: Iterable[str]) -> float:
 
 
 def _changes(top: str) -> Iterator[float]:
-    for path in (top, *islice(_entries(top, frozenset()), MAX_ENTRIES)):
+    below = islice(_entries(top, frozenset()), MAX_ENTRIES)
+    for path in (top, *(each.path for each in below)):
         with suppress(OSError):
             yield os.lstat(path).st_ctime
 
