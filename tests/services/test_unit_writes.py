@@ -13,7 +13,7 @@ from attrs import evolve
 from nefia.base.errors import GuardLost
 from nefia.config import units
 from nefia.config.packages import Package
-from nefia.config.schema.systemd import SystemdConfig
+from nefia.config.schema.systemd import DROP_IN_NAME, SystemdConfig
 from nefia.guard.ipc import OpenFile
 from nefia.services.guarded import saved_files
 from nefia.services.guarded.external_service import UnitService
@@ -163,7 +163,7 @@ class TestAUnitThatOnlySaves:
         ("steps", "counts"),
         [
             ("configure save", True),
-            ("configure save copy accept", True),
+            ("configure save copy accept gate", True),
             ("configure save copy save", True),
             ("save copy configure", False),
             ("configure save work_on_share", False),
@@ -171,11 +171,13 @@ class TestAUnitThatOnlySaves:
     )
     async def test_what_it_has_saved_before_this_daemon_started_it(self, tmp_path, steps, counts):
         """Radicale's data was copied to the share, but its configuration was never changed."""
-        share, settings = tmp_path / "nas", tmp_path / "mq.conf"
+        share, settings = tmp_path / "nas", tmp_path / "mq.service.d"
         share.mkdir()
+        settings.mkdir()
         saved = self.own / "mosquitto.db"
         act = {
-            "configure": lambda: settings.write_text("1"),
+            "configure": lambda: (settings / "own.conf").write_text("1"),
+            "gate": lambda: (settings / DROP_IN_NAME).write_text("1"),
             "save": lambda: saved.write_text("1"),
             "copy": lambda: shutil.copy2(saved, share),
             "accept": lambda: (share / f".nefia-{'0' * 32}").write_text("1"),

@@ -16,7 +16,7 @@ from nefia.config import units
 from nefia.config.compared import OF_INSTALLER, real_paths
 from nefia.config.data_places import is_token_file
 from nefia.config.packages import package_of
-from nefia.config.schema.systemd import SystemdConfig
+from nefia.config.schema.systemd import DROP_IN_NAME, SystemdConfig
 from nefia.config.validation.unit_data import STATE
 
 LASTING = (STATE, Path("/var/spool"))
@@ -76,10 +76,12 @@ def last_change(config: SystemdConfig, code: Iterable[str]) -> float:
 
 
 def _changes(top: str) -> Iterator[float]:
+    """nefia writes its own drop-in at each push, which changes that directory's time too."""
     below = islice(_entries(top, frozenset()), MAX_ENTRIES)
-    for path in (top, *(each.path for each in below)):
+    for path in (top, *(each.path for each in below if each.name != DROP_IN_NAME)):
         with suppress(OSError):
-            yield os.lstat(path).st_ctime
+            if not stat.S_ISDIR((file := os.lstat(path)).st_mode):
+                yield file.st_ctime
 
 
 def _saves(directory: str, allowed: frozenset[str]) -> Iterator[tuple[str, float]]:
