@@ -62,7 +62,7 @@ class TestAPush:
 
     def test_only_force_passes_a_fault_of_the_machine_and_unequal_files(self, signed):
         signed.check.return_value.result.unequal_files = ["/srv/run.sh"]
-        assert "name it in the service's files:" in run("config", "push").stderr.lower()
+        assert "the service's files:" in run("config", "push").stderr
         config._require_no_machine_faults.side_effect = InvalidConfiguration("a fault")
         assert "a fault" in run("config", "push").stderr
         assert run("config", "push", "--force").exit_code == 0

@@ -347,7 +347,7 @@ worker = nefia.Worker(nefia.Client(sys.argv[1]), "mail", do)
     @pytest.mark.release
     def test_only_the_wait_for_other_threads_is_limited(self, tmp_path):
         before = "import atexit, threading, time; atexit.register(print, 'atexit')\n"
-        before += "from nefia.admin import termination; termination.THREADS_SECONDS = 1\n"
+        before += "from nefia.client import termination; termination.THREADS_SECONDS = 1\n"
         before += "threading.Thread(target=threading.Event().wait).start()"
         run = "try: worker.run()\nfinally: time.sleep(1.2); print('finally')"
         process, _ = self.ended(tmp_path, before=before, run=run)

@@ -72,7 +72,7 @@ def test_a_handler_that_exits_between_a_task_and_its_report_loses_nothing(daemon
 
 
 def test_a_later_ctrl_c_ends_the_wait_for_the_reports(run):
-    before = "from nefia.admin import termination\ntermination.REPORT_SECONDS = 0\n"
+    before = "from nefia.client import termination\ntermination.REPORT_SECONDS = 0\n"
     before += before_each("__exit__", "ctrl_c(), ctrl_c(), os._exit(4)")
     assert run(before=before)[0] == -signal.SIGINT
 

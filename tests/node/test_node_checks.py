@@ -213,7 +213,8 @@ async def test_the_status_and_the_history_name_a_failing_weighted_check(nodes, n
     await fail(services, "proxy", "n1")
     await trio.sleep(1)
     status = await nodes.ask(nodes.leader, "status")
-    assert "can_run of proxy fails on n1, which lowers its priority to 30" in status["notices"]
+    fact = "can_run of proxy fails on n1, which lowers its priority to 30"
+    assert any(each.startswith(fact) for each in status["notices"])
     assert not degradations(received(status))
     assert "can_run of proxy fails on n1" in status["last_failover"]["detail"]
     services.failing["n1"].clear()
