@@ -43,17 +43,18 @@ async def test_config_check_learns_whether_the_daemon_would_refuse_its_own_file(
 
 @pytest.mark.simulated
 async def test_digests_from_before_a_reload_are_dropped(monkeypatch):
-    async def read(function, config, **_):
+    async def read(function, config, names, **_):
         await trio.sleep(1)
         configs.append("reloaded")
-        return config
+        return config, names
 
     configs = ["first"]
     updates = []
     monitor = SimpleNamespace(
         until_files_wanted=trio.lowlevel.checkpoint,
         reading_files=trio.CancelScope,
-        update_files=updates.append,
+        update_files=lambda found, _: updates.append(found),
+        applied_files=lambda: None,
     )
     monkeypatch.setattr(trio.to_thread, "run_sync", read)
     with trio.move_on_after(2.5):
