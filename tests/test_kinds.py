@@ -54,6 +54,7 @@ OWN_MODULES = {
     "systemd": ("nefia.config.validation.services", "nefia.config.validation.unit_data"),
     "portal": (
         "nefia.api.judgement",
+        "nefia.config.confinement",
         "nefia.config.validation.portal",
         "nefia.config.migrations.carried_over",
         "nefia.services.portal",

@@ -125,7 +125,7 @@ IDENTITIES = Identity("https://id", "7"), Identity.local("a"), Identity("", "\n"
 ONLY: dict[str, Sequence[Any]] = {
     **dict.fromkeys(("allowed_ips", "networks", "reserved", "reusable"), NETWORKS),
     **dict.fromkeys(("hash", "by"), ("0" * 64, "1" * 64, "")),
-    **dict.fromkeys(("services", "migrating"), ((), ("a",), ("a", "b"), ("\n",))),
+    **dict.fromkeys(("services", "migrating", "stopped"), ((), ("a",), ("a", "b"), ("\n",))),
     "client": CLIENTS,
     "vpn": (None, "keep", "fill"),
     "last_rights": (None, *(LastRights(1, "a", it, it, False, True, True) for it in IDENTITIES)),

@@ -30,6 +30,7 @@ RELEASED_FORMATS = {
     "key_value": 8,
     "slot": 9,
     **dict.fromkeys(("task_retention", "spent_key", "trial", "schedule", "calendar"), 11),
+    "detached": 11,
     **dict.fromkeys(("success_block", "redone_task", "host_order", "task_place"), 11),
 }
 

@@ -54,6 +54,7 @@ async def started(kind: type[ExternalService], config, *others) -> ExternalServi
     units = SimpleNamespace(prepare=prepare)
     guard = SimpleNamespace(started={}, services={}, ask=nothing, send=id, units=units)
     guard.now = trio.current_time
+    guard.applied_files = dict
     guard.configured = [config, *others]
     service = kind(config, guard)
     await service.start(Tenure("node-1", "cluster", 1, "a test"))

@@ -144,7 +144,7 @@ def _patterns(kind: type[Worded]) -> list[re.Pattern[str]]:
             return literal
         if name == "":
             return literal + ".*?"
-        value = r"\S+" if name in _WORDS else ".*?"
+        value = "[^ ]+" if name in _WORDS else ".*?"
         return f"{literal}(?P<{name}>{value})"
 
     templates = _RELEASED.get(kind, (kind.says,) if hasattr(kind, "says") else ())
