@@ -90,7 +90,7 @@ def test_a_request_record_holds_only_outcomes_whose_format_is_known():
     """A new outcome has to raise its snapshot's format: see `Request.level_of_values`."""
     tags = {outcome.__struct_config__.tag for outcome in get_args(records.Outcome)}
     denial = records.Denial.__struct_config__.tag
-    assert tags == {1, 2, 3, 4, 5, 6, 10, 12, 13, 20, 21, 105, 112, denial}
+    assert tags == {1, 2, 3, 4, 5, 6, 10, 12, 13, 20, 21, 105, 112, 113, denial}
     cache = RequestCache(())
     cache.remember("id", RevokeGrants(""), records.Denial("signed_out"), 0)
     assert "id" not in cache
