@@ -152,7 +152,8 @@ def changes_between(old: Mapping[str, Entry], new: Mapping[str, Entry]) -> list[
     changes: list[Change] = []
     # What lies below a replaced path is no change of its own, but a part of that path's new tree.
     replaced: dict[str, Tree | None] = {}
-    for path in sorted({*old, *new}, key=lambda path: path.split("/")):
+    # Plain text puts each parent first. A sort by components would stall the heartbeats.
+    for path in sorted(old.keys() | new.keys()):
         parent, _, name = path.rpartition("/")
         if parent not in replaced and old.get(path) == new.get(path):
             continue

@@ -11,8 +11,8 @@ The fields are part of the formats of pushes and backups.
 import os
 import re
 import stat
-from collections.abc import Callable, Iterable
-from functools import cache, lru_cache
+from collections.abc import Callable, Iterable, Iterator
+from functools import lru_cache
 from pathlib import Path
 from typing import Literal
 
@@ -119,16 +119,10 @@ class FileSet(msgspec.Struct, frozen=True):
         if not all(self.parents[name].mode & stat.S_IXOTH for name in above_targets):
             return set()
 
-        @cache
-        def is_open(directory: str) -> bool:
-            if directory in known and not known[directory].mode & stat.S_IXOTH:
-                return False
-            above = os.path.dirname(directory)
-            return above == directory or is_open(above)
-
+        closed = {name for name, entry in known.items() if not entry.mode & stat.S_IXOTH}
         paths = self.entries if among is None else among
         readable = (path for path in paths if self.entries[path].mode & stat.S_IROTH)
-        return {path for path in readable if is_open(os.path.dirname(path))}
+        return {path for path in readable if closed.isdisjoint(_directories_above(path))}
 
     def without_bytecode(self) -> FileSet:
         """Return the set without the `BYTECODE` that nefia 0.8.0 and earlier have copied."""
@@ -219,6 +213,12 @@ def rebased(path: str, top: str, new_top: str) -> str:
     """Return a normal path that `is_within` `top` as if that were `new_top`."""
     rest = path.removeprefix(top).removeprefix("/")
     return f"{new_top.removesuffix('/')}/{rest}" if rest else new_top
+
+
+def _directories_above(path: str) -> Iterator[str]:
+    while (above := os.path.dirname(path)) != path:
+        yield above
+        path = above
 
 
 def _parents_of(paths: Iterable[Path]) -> set[str]:
