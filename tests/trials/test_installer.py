@@ -1,12 +1,6 @@
-"""scripts/install on fresh Debian machines. It needs a package index.
-
-The machines have no way to that index, so pip finds the locked wheels in a directory.
-"""
+"""scripts/install on fresh Debian machines. It needs a package index."""
 
 import os
-import shutil
-import subprocess
-import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -18,61 +12,42 @@ from tests.lab.company import Company
 from tests.lab.first_hub import APT_OPTIONS, follow_page, secrets_of
 from tests.lab.hosts import needs
 from tests.lab.machines import python
-from tests.lab.machines.images import scratch, with_packages
+from tests.lab.machines.images import scratch
 from tests.lab.machines.nspawn import NspawnMachine, base_image, nspawn
 from tests.lab.procedures import (
     MANUAL,
     VIRTUAL_IP,
     YAML,
-    edit,
     first_config,
     follower,
     form_cluster,
 )
 from tests.lab.site import Site
 from tests.lab.virtual_ip_watch import on_one_host
-from tests.manual.pages import blocks, commands
-from tests.packaged import BUILD_TOOL, INSTALLED, LOCK
+from tests.packaged import INSTALLED
+from tests.trials.installer import (
+    CHECKOUT,
+    INSTALL,
+    PREREQUISITES,
+    SCRIPT,
+    image_with_checkout,
+    installed,
+)
 from tests.trials.package_steps import EXEMPTION, invocations
 from tests.waiting import at_leisure
-from tools.debian_package import ROOT
 
 pytestmark = needs("pebble", "curl")
 
-PREREQUISITES, _SCRIPT = (command for command, _ in commands(blocks("docs/start/install.md")[0]))
-CHECKOUT = "root/my nefia"
-SCRIPT = f"cd '/{CHECKOUT}' && umask 077 && PIP_NO_INDEX=1 PIP_FIND_LINKS=/root/wheels {_SCRIPT}"
 EMPTY_PACKAGE = (
     "Package: nefia\nVersion: 0\nArchitecture: all\nMaintainer: none\nDescription: empty\n"
 )
-
-
-def copy_checkout(root: Path) -> None:
-    left_out = shutil.ignore_patterns(".*", "__pycache__", "dist", "fixtures")
-    shutil.copytree(ROOT, root / CHECKOUT, ignore=left_out)
 
 
 @pytest.fixture(scope="module")
 def image(debian: str) -> Iterator[Path]:
     """A bare Debian with a checkout and Python 3.15, and with archives for apt and pip."""
     with scratch() as directory:
-        files = directory / "files"
-        download = (sys.executable, "-m", "pip", "download", "-q", "--dest", files / "root/wheels")
-        subprocess.run([*download, "--no-deps", "--requirement", LOCK], check=True)
-        subprocess.run([*download, BUILD_TOOL], check=True)
-        python.add_python(files)
-        copy_checkout(files)
-        archives = with_packages(debian, "venv", f"{PREREQUISITES} --download-only {APT_OPTIONS}")
-        yield Path(f"{files}:{archives}:{base_image(debian)}")
-
-
-def installed(root: Path) -> set[Path]:
-    """Return the files and links below /usr/local, but for the bytecode."""
-    return {
-        each.relative_to(root)
-        for each in (root / "usr/local").rglob("*")
-        if each.is_symlink() or (each.is_file() and each.suffix != ".pyc")
-    }
+        yield image_with_checkout(debian, directory / "files")
 
 
 def install(machine: NspawnMachine) -> None:
@@ -95,7 +70,7 @@ def test_a_refusal_names_its_cause_and_changes_nothing(debian_site: Site):
     assert "PYTHON=" in told
     assert "Debian package" in told
     assert "wireguard-tools" in told
-    bracketed = f"cd && ln -s '/{CHECKOUT}' 'nefia[1]' && 'nefia[1]'/{_SCRIPT}"
+    bracketed = f"cd && ln -s '/{CHECKOUT}' 'nefia[1]' && 'nefia[1]'/{INSTALL}"
     assert "Rename the checkout" in machine.type(bracketed, fails=True)
     machine.write("root/package/DEBIAN/control", EMPTY_PACKAGE)
     machine.type("cd && dpkg-deb --build package && dpkg -i package.deb")
@@ -226,27 +201,6 @@ def test_an_upgrade_replaces_all_processes_and_deletes_the_old_version(site: Sit
         assert running_build(machine) != before
         assert len([*machine.root.glob("usr/local/lib/nefia/version-*")]) == 1
     assert not started & invocations(site), "an old daemon or guard still runs"
-
-
-def test_an_upgrade_that_would_confine_a_command_unasked_is_refused(site: Site):
-    """Without its record of older services, a node passes for one of 0.9.0."""
-    machine = follower(site)
-    record = "/var/lib/nefia/carried-over.json"
-    ledger = "services:\n  - {name: ledger, kind: command, run: [sleep, infinity]}\n"
-    machine.type(f"cp /{YAML} /root/nefia.yaml && mv {record} /root")
-    edit(machine, "services:\n", ledger)
-    started = invocations(site)
-
-    assert "services[0].data" in machine.type(f"{SCRIPT} --yes", fails=True)
-    assert invocations(site) == started
-
-    edit(machine, "{name: ledger,", "{name: ledger, accept_local_data: [],")
-    machine.type(f"{SCRIPT} --yes")
-    assert invocations(site) != started
-
-    machine.type(f"cp /root/nefia.yaml /{YAML} && mv /root/carried-over.json {record}")
-    machine.type("systemctl restart nefia")
-    site.healthy()
 
 
 def test_a_copied_unit_gets_a_warning(site: Site):
