@@ -239,7 +239,7 @@ class SignInLink(Change[LoginLink]):
     action = "sign_in_link"
 
     name: PersonName = "administrator"
-    """The name under which the history records the person's changes."""
+    """The name under which the history records the person's changes, or a guest's id."""
     valid: Duration | None = None
     """How long the link works: 15 minutes by default, and 30 days at most."""
     passkey: bool = False

@@ -31,7 +31,7 @@ from nefia.hub.people import comparison, holder, namesakes, obstacles
 from nefia.hub.people.listing import Roster, known_people
 from nefia.state.commands import AddGrant, Command, RevokeGrants, Step
 from nefia.state.limits import DAY_MS
-from nefia.state.records import Denial, Grant, GrantKind, Outcome, Person, SweepOutcome
+from nefia.state.records import Denial, Grant, GrantKind, Identity, Outcome, Person, SweepOutcome
 from nefia.state.tables import page_of
 from nefia.state.tunnels import holders, rule
 from nefia.state.tunnels.grants import MAX_INVITATIONS
@@ -116,9 +116,8 @@ class GrantActions:
                 f"browsers make passkeys only for a host name, and the portal is at {portal.url}",
                 hint="put a name into its url, or make the link without a passkey",
             )
-        name = composed(request.name)
+        name = await self._subject_for_link(composed(request.name))
         link = Grant(hash_of(secret), GrantKind.LINK, service, name, may_enrol=request.passkey)
-        await self._require_own_identity(link)
         link = await self.add(link, request.valid.ms if request.valid else LINK_MS)
         await self._hubs.record(SignInLinkChanged(link.name, "made"))
         url = portal.url + api.LOGIN_PATH + secret
@@ -300,21 +299,28 @@ class GrantActions:
             obstacle=obstacles.of_invitation(tunnels, grant, self._hubs.now()),
         )
 
-    async def _require_own_identity(self, link: Grant) -> None:
-        """Refuse a link whose name would give a known guest a second identity.
+    async def _subject_for_link(self, who: str) -> str:
+        """Return the subject of the guest whom a link signs in, who may be new.
 
-        A link signs an administrator in while the provider refuses everybody. So the people at the
+        Refuse a name that two guests share, or that would give a known guest a second identity. A
+        link signs an administrator in while the provider refuses everybody. So the people at the
         provider do not count.
         """
-        same, alike = (await known_people(self._hubs)).match(link.name)
+        known = await known_people(self._hubs)
+        same, alike = known.match(who)
         now = self._hubs.now()
+        if same and same.id == who and same.identity.is_local:
+            return same.subject
+        if len(called := [each for each in known.called(who) if each.identity.is_local]) > 1:
+            raise namesakes.is_shared(who, called, now)
         guests = [each for each in alike if each.identity.is_local]
         if leavers := [each for each in guests if rule.standing(each, now) != "active"]:
             add = "for somebody else, first run nefia person add NAME --namesake"
-            raise namesakes.is_in_doubt(link.name, leavers, now, add)
-        is_meant = same and (same.identity.is_local or same.id == link.name)
-        if same and is_meant and same.identity != link.holder:
-            raise namesakes.is_known(link.name, same, now, "give their subject")
+            raise namesakes.is_in_doubt(who, leavers, now, add)
+        is_meant = same and (same.identity.is_local or same.id == who)
+        if same and is_meant and same.identity != Identity.local(who):
+            raise namesakes.is_known(who, same, now, "give their subject")
+        return who
 
     def inviting(self, invitation: Grant, valid: Duration | None, by: str) -> AddGrant:
         """Return the command that stores an invitation."""

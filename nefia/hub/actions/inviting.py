@@ -174,7 +174,8 @@ class Inviting:
         """Return the guest, and the known people who may be the same human.
 
         A new guest must not get the group or the devices of a stranger with the same name. A guest
-        who is only invited so far can be entered again, for example to correct their group.
+        who is only invited so far can be entered again, for example to correct their group, unless
+        somebody else has or had that name too.
         """
         subject, name = _typed_names(request)
         identity = Identity.local(subject)
@@ -187,7 +188,8 @@ class Inviting:
             identity
         )
         inherits_group = same.group and not request.person_group
-        if same.identity != identity or inherits_group or not is_only_invited:
+        has_namesake = any(each.identity != identity for each in known.called(subject))
+        if same.identity != identity or has_namesake or inherits_group or not is_only_invited:
             raise namesakes.is_known(name, same, now)
         stored = tunnels.person(identity)
         return same if stored.name and not stored.is_forgotten else replace(same, name=name), []

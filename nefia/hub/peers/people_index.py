@@ -106,6 +106,14 @@ class PeopleIndex:
         return _grouped(self.everybody, lambda person: person.name)
 
     @cached_property
+    def by_former_name(self) -> dict[str, list[Person]]:
+        groups: defaultdict[str, list[Person]] = defaultdict(list)
+        for person in self.everybody:
+            for name in person.former_names:
+                groups[name].append(person)
+        return dict(groups)
+
+    @cached_property
     def by_subject(self) -> dict[str, list[Person]]:
         return _grouped(self.everybody, lambda person: person.subject)
 

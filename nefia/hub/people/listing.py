@@ -8,12 +8,13 @@ from attrs import frozen
 from msgspec.structs import replace
 
 from nefia.api.hub import people as api
-from nefia.base.errors import Conflict, NotFound
-from nefia.base.text import format_instant, listed
+from nefia.base.errors import NotFound
+from nefia.base.text import format_instant
 from nefia.config.tunnel.peer_names import composed
 from nefia.hub.hubs import Hubs
 from nefia.hub.peers.lost_keys import is_placeholder
 from nefia.hub.peers.people_index import PeopleIndex, cursor_of
+from nefia.hub.people import namesakes
 from nefia.hub.people.namesakes import KnownPeople
 from nefia.hub.search import Search
 from nefia.state.records import Identity, PeerProfile, PeerState, Person
@@ -47,22 +48,21 @@ class Roster:
     def find(self, who: str) -> Person:
         """Return the one person who is meant. Raises NotFound and Conflict.
 
-        An id comes first, since people choose their names. A deleted namesake counts too, or a
-        leaver's script would hit the newcomer when it runs again.
+        An id comes first, since people choose their names. A name means nobody if somebody else has
+        or had it too, even a deleted person. Otherwise a leaver's script would hit the newcomer.
         """
-        found = self.index.by_id.get(who) or [*self._called(who)]
+        index = self.index
+        if identified := index.by_id.get(who):
+            return identified[0]
+        name = composed(who)
+        found = {*index.by_name.get(name, ()), *index.by_subject.get(who, ())}
         if not found:
             hint = "see nefia person list, or run nefia person add"
             raise NotFound(f"there is no person {who}", hint=hint, reason="no_such_person")
+        found.update(index.by_former_name.get(name, ()))
         if len(found) > 1:
-            ids = sorted(f"{each.id} ({self.standing(each)})" for each in found)
-            hint = f"give one of their ids instead of the name: {listed(ids)}"
-            raise Conflict(f"{len(found)} people are called {who}", hint=hint, reason="namesakes")
-        return found[0]
-
-    def _called(self, who: str) -> set[Person]:
-        index = self.index
-        return {*index.by_name.get(composed(who), ()), *index.by_subject.get(who, ())}
+            raise namesakes.is_shared(who, found, self.now)
+        return found.pop()
 
     def new_guest(self, subject: str, name: str = "") -> Person:
         """Return a guest who shares nothing with a known person, even if they share the name."""

@@ -10,7 +10,7 @@ administrator can answer that the guest is a *namesake*, who then gets a subject
 import re
 import unicodedata
 from collections import defaultdict
-from collections.abc import Hashable, Iterable, Iterator
+from collections.abc import Collection, Hashable, Iterable, Iterator
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -76,6 +76,10 @@ class KnownPeople:
             return Match(identified, [])
         same = exact or [each for each in alike if _spelling(subject) in self._spellings(each)]
         return Match(same[0], []) if same else Match(None, alike)
+
+    def called(self, name: str) -> list[Person]:
+        """Return everybody who has or had exactly this name or subject."""
+        return [it for it in self._by_likeness.get(_words(name), ()) if name in _texts_of(it)]
 
     def _is_active(self, person: Person) -> bool:
         return rule.standing(person, self._now) == "active"
@@ -162,6 +166,17 @@ def is_known(name: str, person: Person, now: int, hint: str = "") -> Conflict:
     hints = filter(None, (hint, "for somebody else, run nefia person add NAME --namesake"))
     message = f"{name} is known already as {described(person, now)}"
     return Conflict(message, changed=False, hint="; ".join(hints), reason="known_person")
+
+
+def is_shared(name: str, people: Collection[Person], now: int) -> Conflict:
+    """Return the error for a name that several people have or had."""
+    choices = listed(sorted(described(each, now) for each in people))
+    return Conflict(
+        f"{len(people)} people have or had the name {name}",
+        changed=False,
+        hint=f"give one of their ids instead of the name: {choices}",
+        reason="namesakes",
+    )
 
 
 def is_in_doubt(name: str, alike: Iterable[Person], now: int, hint: str = "") -> Conflict:

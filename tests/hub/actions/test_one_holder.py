@@ -436,8 +436,76 @@ async def test_a_repeated_script_for_a_deleted_leaver_spares_the_namesake(office
     with pytest.raises(Conflict) as raised:
         await office.ask(f"person_{verb}", who="Ivy")
 
-    assert f"{leaver} (deleted)" in raised.value.hint
+    assert f"{leaver}, deleted" in raised.value.hint
     assert (await person(office, hire))["state"] == "active"
+
+
+# Each way makes somebody who was called Tom, has another name now, and is not identified by Tom.
+
+
+async def renamed_at_provider(office):
+    await office.sign_in("t-1", name="Tom")
+    return await office.ask("person_rename", who="Tom", name="Thomas")
+
+
+async def renamed_twice(office):
+    await office.ask("person_add", name="Intern")
+    await office.ask("person_rename", who="Intern", name="Tom")
+    return await office.ask("person_rename", who="Tom", name="Thomas")
+
+
+async def merged(office):
+    await office.ask("person_add", name="Tom")
+    await office.ask("person_add", name="Thomas")
+    return await office.ask("person_merge", who="Tom", into="Thomas")
+
+
+@pytest.mark.parametrize("way", [renamed_at_provider, renamed_twice, merged])
+@pytest.mark.parametrize("fate", [(), ("remove",), ("remove", "delete")])
+async def test_a_former_name_never_means_the_namesake(office, way, fate):
+    former = (await way(office))["person"]["id"]
+    for verb in fate:
+        await office.ask(f"person_{verb}", who=former)
+    with refused("no_such_person"):
+        await office.ask("person_remove", who="Tom")
+    hire = (await office.ask("person_add", name="Tom", is_namesake=True))["person"]["id"]
+    await add(office)
+    ada = await office.admin()
+    before = office.tunnels.digest()
+
+    for verb in ("suspend", "remove", "delete", "resume", "show"):
+        with refused("namesakes") as raised:
+            await office.ask(f"person_{verb}", who="Tom")
+        assert former in raised.value.hint
+        assert hire in raised.value.hint
+    for whose in ({"owner": "Tom"}, {"person": "Tom"}):
+        with refused("namesakes"):
+            await add(office, "phone", **whose)
+        with refused("namesakes"):
+            await office.invite("phone", **whose)
+    with refused("namesakes"):
+        await assign(office, "Tom", keep_key=True)
+    with refused("namesakes"):
+        await office.ask("person_merge", who="Ivy", into="Tom")
+    with refused("known_person"):
+        await ada("invite_person", name="phone", new_person="Tom")
+
+    assert office.tunnels.digest() == before
+    assert (await office.ask("person_suspend", who=hire))["person"]["state"] == "suspended"
+
+
+async def test_a_link_for_one_of_two_guests_of_a_name_needs_the_id(office):
+    first = (await person(office, "Ivy"))["id"]
+    second = (await office.ask("person_add", name="Ivy", is_namesake=True))["person"]["id"]
+
+    with refused("namesakes"):
+        await office.link("Ivy")
+    admins = {each: await office.admin(each) for each in (first, second)}
+    await office.ask("person_suspend", who=second)
+
+    assert (await admins[first]("me"))["name"] == "Ivy"
+    with refused("signed_out"):
+        await admins[second]("me")
 
 
 @pytest.mark.parametrize("action", ["add", "invite"])

@@ -25,13 +25,15 @@ from nefia.cli.paging import all_pages
 def login(setup: Setup, name: str, valid: Duration | None, passkey: bool) -> None:
     """Print a link that signs an administrator in to the portal once.
 
-    The history records that person's changes under NAME, which is your user name by default.
+    The history records that person's changes under NAME, which is your user name by default. If
+    two guests have that name, give the id of one.
     """
     name = name or os.environ.get("SUDO_USER") or os.environ.get("USER") or "administrator"
     answer = send(setup, api.SignInLink(name, valid, passkey))
     show(answer, answer.result.url)
-    until = answer.result.sign_in.expires_at
-    note(f"Until {until}, whoever opens this link first administers the peers as {name}.")
+    link = answer.result.sign_in
+    until = link.expires_at
+    note(f"Until {until}, whoever opens this link first administers the peers as {link.name}.")
     if passkey:
         note("They can also enrol a passkey, which signs them in until it is revoked.")
     if not answer.result.portal_runs:
