@@ -55,7 +55,7 @@ class Roster:
         if identified := index.by_id.get(who):
             return identified[0]
         name = composed(who)
-        found = {*index.by_name.get(name, ()), *index.by_subject.get(who, ())}
+        found: set[Person] = {*index.by_name.get(name, ()), *index.by_subject.get(who, ())}
         if not found:
             hint = "see nefia person list, or run nefia person add"
             raise NotFound(f"there is no person {who}", hint=hint, reason="no_such_person")
