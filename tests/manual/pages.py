@@ -12,12 +12,15 @@ The word after a block's fence gives its kind:
 import re
 import shlex
 from collections.abc import Iterator
+from functools import cache
 from itertools import pairwise
 
 import click
 from attrs import evolve, frozen
 
 from nefia.cli.root import root
+from nefia.config.schema.keys import all_settings
+from nefia.config.schema.top_level import Config
 from tests import ROOT
 
 STEP_BY_STEP = "docs/start/step-by-step.md"
@@ -113,6 +116,26 @@ def hides_commands(block: Block) -> bool:
 def prose(page: str) -> str:
     """Return a page without its code blocks."""
     return _FENCED.sub("", (ROOT / page).read_text(encoding="utf-8"))
+
+
+def code_spans(page: str) -> list[str]:
+    return [" ".join(span.split()) for span in re.findall(r"`([^`]+)`", prose(page))]
+
+
+def config_keys() -> set[str]:
+    """Return the last part of each key of nefia.yaml."""
+    return {key.rpartition(".")[2] for key, _ in all_settings(Config)}
+
+
+def unknown_names(page: str) -> set[str]:
+    """Return the page's quoted names with an underscore that occur nowhere in the source."""
+    names = {span for span in code_spans(page) if re.fullmatch(r"[A-Za-z]+(_[A-Za-z0-9]+)+", span)}
+    return {name for name in names - config_keys() if name not in _source()}
+
+
+@cache
+def _source() -> str:
+    return "\n".join(path.read_text() for path in (ROOT / "nefia").rglob("*.py"))
 
 
 def inline_commands(page: str) -> list[str]:

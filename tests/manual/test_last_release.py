@@ -1,24 +1,40 @@
 """The commands and the configurations in the last release's manual are still accepted.
 
-One that is refused on purpose gets a row in docs/operate/upgrading.md, and an exception here.
+One that is refused on purpose gets a row in docs/operate/upgrading.md, and an exception here. That
+page must name whatever is gone, and the last release must know each step that comes before the
+upgrade.
 """
 
 import json
 import re
+from pathlib import Path
 
 import pytest
 
 from nefia.base.errors import InvalidConfiguration
 from nefia.config import load
+from tests import ROOT
 from tests.manual.exemptions import SYSTEM_COMMANDS
 from tests.manual.machines import CLUSTER, parse
-from tests.manual.pages import blocks, commands, inline_commands, misuse
+from tests.manual.pages import (
+    blocks,
+    code_spans,
+    commands,
+    config_keys,
+    inline_commands,
+    misuse,
+    prose,
+    unknown_names,
+)
 from tests.releases import RELEASES
 from tests.releases.installed import export
 from tests.releases.upgrade_steps import upgraded
 
 pytestmark = pytest.mark.release
 
+UPGRADE = "docs/operate/upgrading.md"
+BEFORE = "step before the upgrade"
+"""The heading of the last column, in those tables of that page that need the old version."""
 OTHER_FILES = ("# compose", "# hub.yml", "default:")
 """How the blocks of YAML begin that are Compose files, a playbook or an access policy."""
 NOT_SET_UP = re.compile(
@@ -29,9 +45,13 @@ NOT_SET_UP = re.compile(
 
 
 @pytest.fixture(scope="module")
-def pages(tmp_path_factory):
-    root = export(RELEASES[-1], tmp_path_factory.mktemp("release"))
-    return [str(path) for path in (root / "README.md", *sorted(root.glob("docs/**/*.md")))]
+def release(tmp_path_factory):
+    return export(RELEASES[-1], tmp_path_factory.mktemp("release"))
+
+
+@pytest.fixture(scope="module")
+def pages(release):
+    return [str(path) for path in (release / "README.md", *sorted(release.glob("docs/**/*.md")))]
 
 
 def test_each_command_and_option_exists(pages):
@@ -64,3 +84,54 @@ def test_each_configuration_is_valid(pages, tmp_path):
 def test_a_refused_setting_would_be_noticed(tmp_path):
     reactor = {"name": "reactor", "kind": "reactor", "listen": "0.0.0.0:9500"}
     assert "token_file" in mistakes_in({"services": [reactor]}, tmp_path)[0]
+
+
+@pytest.mark.parametrize("reference", ["codes.md", "admin-api.md"])
+def test_the_upgrade_page_names_each_code_and_action_that_is_gone(release, reference):
+    def names_in(root):
+        text = (root / "docs/reference" / reference).read_text()
+        return set(re.findall(r"(?m)^#+ (?:Event )?`(\w+)`$", text))
+
+    assert names_in(release)
+    assert names_in(release) - names_in(ROOT) - set(code_spans(UPGRADE)) == set()
+
+
+def test_each_name_on_the_upgrade_page_is_one_of_either_version(pages):
+    old_manual = "".join(Path(page).read_text() for page in pages)
+    assert {name for name in unknown_names(UPGRADE) if f"`{name}`" not in old_manual} == set()
+
+
+def steps_before_the_upgrade():
+    for table in re.findall(r"(?m)(?:^\|.*\n)+", prose(UPGRADE)):
+        heading, _, *rows = table.splitlines()
+        if BEFORE in heading:
+            yield from (row.split("|")[-2] for row in rows)
+
+
+def new_names_in(step):
+    """Return the step's commands, options and keys that the last release lacks."""
+    surface = (ROOT / "fixtures/surface" / RELEASES[-1] / "surface.txt").read_text()
+    wanted = {}
+    for span in re.findall(r"`([^`]+)`", step):
+        if command := re.match(r"nefia( [a-z][a-z-]*)+", span):
+            wanted[command[0]] = rf"command {command[0]}$"
+            for option in re.findall(r"--[a-z-]+", span):
+                wanted[option] = rf"command {command[0]} takes {option}( |$)"
+        elif span.startswith("--"):
+            wanted[span] = rf"command .* takes {span.split()[0]}( |$)"
+        elif (key := span.partition(":")[0]) in config_keys():
+            wanted[key] = rf"key (.*\.)?{key}$"
+    return [name for name, line in wanted.items() if not re.search(f"(?m)^{line}", surface)]
+
+
+def test_the_last_release_knows_each_step_before_the_upgrade():
+    steps = list(steps_before_the_upgrade())
+    assert steps
+    assert {step: new_names_in(step) for step in steps if new_names_in(step)} == {}
+
+
+def test_a_step_that_needs_this_version_would_be_noticed():
+    step = (
+        "Add `reload: true` and `data`, run `nefia data accept --holder ID` or `nefia service run`"
+    )
+    assert new_names_in(step) == ["reload", "--holder", "nefia service run"]

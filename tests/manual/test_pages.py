@@ -6,8 +6,6 @@ from functools import cache
 
 import pytest
 
-from nefia.config.schema.keys import all_settings
-from nefia.config.schema.top_level import Config
 from tests import ROOT
 from tests.manual.contents import MANUAL, PAGES
 from tests.manual.exemptions import (
@@ -20,12 +18,14 @@ from tests.manual.exemptions import (
 from tests.manual.pages import (
     Block,
     blocks,
+    code_spans,
     commands,
     hides_commands,
     inline_commands,
     misuse,
     prose,
     section,
+    unknown_names,
 )
 from tools.website import navigation
 
@@ -34,6 +34,7 @@ TOP_LEVEL = ("nefia", "tests", "tools", "fixtures", "packaging", "scripts", "ben
 PACKAGES = tuple(path.name for path in (ROOT / "nefia").iterdir() if path.is_dir())
 WITH_OTHER_NAMES = {
     "CHANGELOG.md",  # of earlier versions
+    "docs/operate/upgrading.md",  # test_last_release.py allows it the last release's names too
     "docs/reference/admin-api.md",  # generated from the source
     "docs/start/from-keepalived.md",
     "contributing/testing.md",
@@ -49,26 +50,10 @@ FOREIGN_NAMES = {
     *("autosave_interval", "no_root_squash", "pg_dropcluster"),
     *("oom_score_adj", "stop_grace_period", "NEFIA_IMAGE", "NEFIA_OOM_SCORE_ADJ"),
 }
-REMOVED_NAMES = {
-    "docs/operate/upgrading.md": {
-        "access_group_copied",
-        "access_group_pinned",
-        "data_not_declared",
-        "same_owner",
-        "recheck_undecided",
-        "project_not_fenced",
-        "compose_key_unsupported",
-        "read_only_volume_undeclared",
-    }
-}
 
 
 def shown_commands(page):
     return [command for block in blocks(page) for command, _ in commands(block)]
-
-
-def code_spans(page):
-    return [" ".join(span.split()) for span in re.findall(r"`([^`]+)`", prose(page))]
 
 
 def links(page):
@@ -82,11 +67,6 @@ def links(page):
 def anchors(path):
     titles = re.findall(r"(?m)^#+ (.*)$", prose(str(path.relative_to(ROOT))))
     return {re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-") for title in titles}
-
-
-@cache
-def source():
-    return "\n".join(path.read_text() for path in (ROOT / "nefia").rglob("*.py"))
 
 
 @EVERY_PAGE
@@ -168,10 +148,7 @@ def test_developer_commands_name_real_sessions_and_options(page):
 @pytest.mark.parametrize("page", sorted({*PAGES} - WITH_OTHER_NAMES))
 def test_keys_codes_events_and_variables_exist(page):
     """Every quoted name with an underscore occurs in the source."""
-    names = {span for span in code_spans(page) if re.fullmatch(r"[A-Za-z]+(_[A-Za-z0-9]+)+", span)}
-    known = {key.rpartition(".")[2] for key, _ in all_settings(Config)}
-    unknown = {name for name in names - known if name not in source()}
-    assert unknown <= FOREIGN_NAMES | {"nefia_ip_ADDRESS"} | REMOVED_NAMES.get(page, set())
+    assert unknown_names(page) <= FOREIGN_NAMES | {"nefia_ip_ADDRESS"}
 
 
 def test_examples_that_are_left_to_other_tests_are_run_there():
