@@ -35,8 +35,7 @@ class ServerTested(Struct):
     node_id: str
     """The id of the server that was to send the message."""
     result: Literal["sent", "failed", "untested"]
-    """The outcome of the test. It is `untested` if the server does not answer, or is older than
-    0.7.0."""
+    """The outcome of the test. It is `untested` if the server does not answer."""
     reason: str = ""
     """Why the message was not sent."""
 

@@ -45,7 +45,7 @@ class Condition(Coded, kw_only=True):
     """True if clients are affected."""
     is_gone: bool = False
     """True if the leader knows that it does not hold at the moment. Its end is then recorded within
-    seconds, or held back because it keeps returning. Absent before 0.7.0."""
+    seconds, or held back because it keeps returning."""
     is_seen_here: bool | UnsetType = UNSET
     """Only in a verdict: true if this node sees it now, and false if it is only recorded."""
 

@@ -180,8 +180,7 @@ class ServiceStatus(Struct, kw_only=True, omit_defaults=True):
     detail: ServiceDetail | None = None
     """The details that the service reports while it runs."""
     stop_timeout_ms: int | None = None
-    """The longest time for which the service's stop can hold up a switchover. Absent before
-    0.6.0."""
+    """The longest time for which the service's stop can hold up a switchover."""
     awaits_jobs: bool = False
     """True for a worker that does not run only because a planned stop lets jobs finish."""
     waits_for: str = ""

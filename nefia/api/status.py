@@ -55,7 +55,7 @@ class PeerLink(Struct, kw_only=True):
     said_goodbye: bool
     """Its daemon was stopped."""
     dials_in: bool | None = None
-    """It has a connection to this node that it has made itself. Absent before 0.9.0."""
+    """It has a connection to this node that it has made itself."""
     parted: bool = False
     """`nefia cluster recover` has separated it from this node."""
 
@@ -222,7 +222,7 @@ class Status(Struct, kw_only=True, omit_defaults=True):
     """The facts behind `nefia why`."""
     service_tolerance: int | None = None
     """How many nodes may fail, whichever they are, while the services go on. Unlike
-    `failure_tolerance`, it also needs nodes that could take over. Absent before 0.6.0."""
+    `failure_tolerance`, it also needs nodes that could take over."""
     locked_out: bool = False
     """A member has refused this node's key as revoked."""
     hint: str = ""

@@ -191,7 +191,7 @@ async def open_node(
     restarted if it ends earlier. `tenure.term` is the fencing token.
 
     Leaving the block is a planned stop, even after an exception or a cancellation. It takes up to
-    10 s, and 10 s more for each service.
+    10 s, and the stop time of each service.
 
     The node logs through structlog or `logging` if the program has configured one of them by now,
     and otherwise as the daemon does.

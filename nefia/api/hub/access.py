@@ -288,7 +288,7 @@ class AccessResult(Struct):
     in_effect: bool
     """If false, the change is committed, but the hub is down or has not applied it yet."""
     effect: Effect | None = None
-    """Who gains and loses what. Null for a retry, and from a leader before 0.7.0."""
+    """Who gains and loses what. Null for a retry."""
 
 
 class AccessShow(Read[AccessRules]):

@@ -101,8 +101,7 @@ class GuardedGain(Struct, frozen=True):
     guard: str
     """The exception or the expectation, as a clause."""
     place: str = ""
-    """The name or the network that it guards, as it is written. Empty from a leader before
-    0.9.0."""
+    """The name or the network that it guards, as it is written."""
 
     def __str__(self) -> str:
         return f"this opens {self.what.text}, although {self.guard}"
@@ -161,7 +160,7 @@ Regroupings: TypeAlias = Annotated[
     tuple[Regrouping, ...],
     Meta(
         description="Who gains and loses what, for the first 20 pairs of groups. Those with "
-        "guarded gains come first. Empty from a leader before 0.9.0."
+        "guarded gains come first."
     ),
 ]
 
@@ -200,13 +199,11 @@ class Effect(Struct, kw_only=True):
     has_more_guarded: bool = False
     """Some of those are left out."""
     caused: tuple[Advice, ...] | None = None
-    """The likely mistakes that the policy has only after the change. Null from a leader before
-    0.8.0."""
+    """The likely mistakes that the policy has only after the change."""
     advice: tuple[Advice, ...] = ()
-    """The `warnings` with their remedies apart. Empty from a leader before 0.8.0."""
+    """The `warnings` with their remedies apart."""
     moved: tuple[str, ...] = ()
-    """Those of the `warnings` that say of a guarded name that it is more open at its new address.
-    Empty from a leader before 0.9.0."""
+    """The `warnings` that say of a guarded name that it is more open at its new address."""
 
 
 class Way(Struct):
