@@ -1,4 +1,4 @@
-"""The commands and the configurations in the last release's manual are still accepted.
+"""The commands, the configurations and the programs in the last release's manual still work.
 
 One that is refused on purpose gets a row in docs/operate/upgrading.md, and an exception here. That
 page must name whatever is gone, and the last release must know each step that comes before the
@@ -6,14 +6,21 @@ upgrade.
 """
 
 import json
+import os
 import re
+import subprocess
+import sys
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
+import nefia
 from nefia.base.errors import InvalidConfiguration
 from nefia.config import load
 from tests import ROOT
+from tests.lab.cluster import new_cluster
+from tests.lab.daemon import PATIENT
 from tests.manual.exemptions import SYSTEM_COMMANDS
 from tests.manual.machines import CLUSTER, parse
 from tests.manual.pages import (
@@ -23,12 +30,14 @@ from tests.manual.pages import (
     config_keys,
     inline_commands,
     misuse,
+    program,
     prose,
     unknown_names,
 )
 from tests.releases import RELEASES
 from tests.releases.installed import export
 from tests.releases.upgrade_steps import upgraded
+from tests.waiting import until
 
 pytestmark = pytest.mark.release
 
@@ -135,3 +144,32 @@ def test_a_step_that_needs_this_version_would_be_noticed():
         "Add `reload: true` and `data`, run `nefia data accept --holder ID` or `nefia service run`"
     )
     assert new_names_in(step) == ["reload", "--holder", "nefia service run"]
+
+
+@pytest.mark.end_to_end
+def test_the_programs_for_the_queue_and_the_store_still_work(release, workdir):
+    with new_cluster(workdir, 1, raft=PATIENT) as cluster, ExitStack() as stack:
+        leader = cluster.form().wait_leader()
+        client = nefia.Client(leader.socket)
+
+        def start(page, name, *arguments):
+            argv = [sys.executable, "-c", program(str(release / page), name), *arguments]
+            environment = os.environ | {"NEFIA_STATE_DIR": str(leader.state_dir)}
+            process = stack.enter_context(subprocess.Popen(argv, env=environment))
+            stack.callback(process.kill)
+            return process
+
+        def rows():
+            return int(client.kv.get("importer/cursor", default="0").value)
+
+        for name in ("worker.py", "async_worker.py"):
+            start("docs/guides/queue.md", name, str(leader.socket), name)
+            task = client.wait(client.push({"number": 7}, queue=name), timeout=60)
+            assert task.result == {"squared": 49}, name
+
+        for name in ("importer.py", "async_importer.py"):
+            goal = rows() + 2
+            importer = start("docs/start/python.md", name)
+            until(lambda goal=goal: rows() >= goal, f"{name} has imported rows")
+            importer.kill()
+            importer.wait()
