@@ -144,6 +144,7 @@ class ServiceFactory:
             self.addresses.on_scan = lambda found: node.member_health.update(attachments=found)
             nursery.start_soon(self._eligibility.run)
             nursery.start_soon(self.flows.run)
+            node.leader_tasks.append(self._data.note_removals)
         nursery.start_soon(self._watch_for_strays)
         macs = MemberMacs(node, self._health.links)
         nursery.start_soon(self.addresses.run, lambda: self._tenures.is_serving, macs.is_member)

@@ -185,6 +185,20 @@ DATA_MUTANTS = (
         AT_RANDOM,
     ),
     _mutant(
+        "a service counts as removed while another takes its place",
+        RECORDS,
+        "if all(uses.get(name) == {*paths} for name, paths in layout.items()):",
+        "if True:",
+        "a_service_that_comes_after_a_removal_is_no_rename",
+    ),
+    _mutant(
+        "a service that has come back still counts as removed",
+        RECORDS,
+        "for name in sorted(removed - gone)]",
+        "for name in ()]",
+        "a_service_that_comes_after_a_removal_is_no_rename",
+    ),
+    _mutant(
         "a new directory need not be a copy",
         ACCEPTANCE,
         "if digests[each] == originals[path]",

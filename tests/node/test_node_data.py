@@ -319,6 +319,50 @@ async def test_a_service_may_be_renamed_or_removed_with_its_data(pinned):
     await holds(pinned, {"shop": "n1", "plain": "n1"}, seconds=1)
 
 
+WIKI = evolve(SHOP, name="wiki", data=("/var/lib/wiki",))
+
+
+async def test_a_service_that_comes_after_a_removal_is_no_rename(pinned):
+    pinned.with_loss["/var/lib/wiki"] = set()
+    replaced = WIKI, PLAIN
+    assert "removal of shop" in await refusal(pinned.accept("n1", *WIKI.data, services=replaced))
+
+    await reload_all(pinned, PLAIN)
+    await holds(pinned, {"plain": "n1"}, seconds=0.5)
+    await pinned.accept("n1", *WIKI.data, services=replaced)
+    await reload_all(pinned, WIKI, PLAIN)
+    await holds(pinned, {"wiki": "n1", "plain": "n1"}, seconds=1)
+
+    await reload_all(pinned, WIKI, SHOP, PLAIN)
+    await holds(pinned, {"wiki": "n1", "shop": "n1", "plain": "n1"}, seconds=1)
+    await reload_all(pinned, WIKI, evolve(KEYLESS, name="store"), PLAIN)
+    await holds(pinned, {"wiki": "n1", "plain": "n1"}, seconds=2)
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("later", [MOVED, evolve(PLAIN, name="jobs", accept_local_data=(ROWS,))])
+async def test_a_removed_services_name_and_directory_still_count(pinned, later):
+    await pinned.accept("n1", NEW_ROWS)
+    await reload_all(pinned, PLAIN)
+    await holds(pinned, {"plain": "n1"}, seconds=1)
+    await reload_all(pinned, later, PLAIN)
+    await holds(pinned, {"plain": "n1"}, seconds=2)
+    assert "data_left" in pinned.codes("n1")
+
+
+async def test_a_leader_that_lacks_a_service_by_mistake_has_not_removed_it(pinned):
+    pinned.crash("n1")
+    for name in ("n2", "n3"):
+        pinned.crash(name)
+        pinned.services[name] = (PLAIN,)
+    for name in ("n2", "n3"):
+        await pinned.restart(name)
+    leader = await pinned.new_leader("n1")
+    await holds(pinned, {"plain": leader}, seconds=1)
+    await pinned.reload(leader, evolve(KEYLESS, name="store"), PLAIN)
+    await holds(pinned, {"plain": leader}, seconds=1)
+
+
 async def test_no_older_service_takes_a_removed_ones_directory_as_local_data(pinned):
     merged = evolve(PLAIN, accept_local_data=(ROWS,))
     await reload_all(pinned, merged)

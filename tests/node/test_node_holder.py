@@ -170,6 +170,16 @@ async def test_only_beside_0_10_0_do_the_other_nodes_count_as_unfit(nursery, fea
     assert [each["fitness"] for each in members] == ["fit", others, others]
 
 
+@pytest.mark.parametrize("features", [SAFE_DEFAULTS_LEVEL, None])
+async def test_a_removal_counts_only_once_no_leader_can_be_of_0_10_0(nursery, features):
+    site = await pinned(nursery, SHOP, PLAIN, features=features)
+    for services in [(PLAIN,), (PLAIN, evolve(PLAIN, name="new"))]:
+        for name in NAMES:
+            await site.reload(name, *services)
+        await trio.sleep(1)
+    assert ("new" in site.running()) == (features is None)
+
+
 async def test_a_witness_knows_the_holder_although_it_has_no_services(nursery):
     site = DataSite(nursery, SHOP, PLAIN)
     site.witnesses.add("n3")

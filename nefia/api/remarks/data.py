@@ -111,6 +111,19 @@ class DataLeft(DataFault, tag="data_left"):
             f"data in {self.path}"
         )
 
+    @property
+    def if_unrelated(self) -> str:
+        """The beginning of a step, for a service that only seems to be `former`. Otherwise ""."""
+        if self.former == self.service:
+            return ""
+        return (
+            f"if {self.service} is another program and does not use that directory, first push "
+            f"the removal of {self.former} alone, and then the change of {self.service}. Otherwise "
+        )
+
+    def chosen_step(self) -> str:
+        return self.step if self.former == self.service else "{if_unrelated}" + self.step
+
 
 class DataUndeclared(Fault, tag="data_undeclared"):
     """A unit writes or has saved a file outside the directories that its service declares.

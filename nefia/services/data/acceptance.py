@@ -228,17 +228,19 @@ class Acceptance:
             new = sorted({*layout[name]} - uses.get(name, set()))
             for path, former in paths.items():
                 fault = DataLeft(name, path, former)
+                as_before = f"{fault.if_unrelated}declare that directory as before"
                 if not new:
-                    raise _loss(fault.fact(), "declare that directory as before")
+                    raise _loss(fault.fact(), as_before)
                 try:
                     originals[path] = originals.get(path) or await self._original(path, basis)
                 except Conflict as error:
-                    raise Conflict(f"{fault.fact()}; {error.message}", hint=error.hint) from None
+                    hint = f"{fault.if_unrelated}{error.hint}"
+                    raise Conflict(f"{fault.fact()}; {error.message}", hint=hint) from None
                 digests |= {it: await self._disk.digest(it) for it in new if it not in digests}
                 if not (equal := [each for each in new if digests[each] == originals[path]]):
                     raise _loss(
                         f"{fault.fact()}; {listed(new)} has other contents, modes or owners",
-                        "declare that directory as before, or copy it with rsync -ac --delete",
+                        f"{as_before}, or copy it with rsync -ac --delete",
                     )
                 copies.update(equal)
         return copies

@@ -37,12 +37,15 @@ from nefia.services.interface import DataSource
 from nefia.state.cluster.data import (
     USES,
     DataRecord,
+    Layout,
     left_behind,
+    noting_removals,
     noting_start,
     record_of,
     undeclared,
     uses_of,
 )
+from nefia.state.commands import Remember
 
 CHECK_SECONDS = 1.0
 MISSING_CHECKS = 3
@@ -200,6 +203,31 @@ class DataKeeper(DataSource):
             return False
         lease = self._node.machine.service_lease
         return has_places(self._services[name]) or bool(lease.remembered(USES))
+
+    async def note_removals(self) -> None:
+        """Record which services are removed, so that no later one passes for them. For a leader."""
+        while True:
+            changed = self._node.member_health.changed
+            try:
+                await self._note_removals()
+            except NefiaError:
+                await sleep(self._clock, CHECK_SECONDS)
+            else:
+                await changed.wait()
+
+    async def _note_removals(self) -> None:
+        """A leader of 0.10.0 would ignore the record, and not start what a push has let pass."""
+        node = self._node
+        if node.replica.feature_level < TRIALS_LEVEL or not self._removals(self._layout()):
+            return
+        # Unlike `_layout`, this takes no service for unchanged whose directories are unknown.
+        if commands := self._removals(layout_of(await self.declared())):
+            await node.placement_requests.commit_unless(lambda: None, commands)
+
+    def _removals(self, layout: Layout) -> list[Remember]:
+        """A leader may lack one of the cluster's services by mistake, which does not remove it."""
+        services = self._node.member_health.placement.services
+        return noting_removals(self._node.machine.service_lease, layout, services)
 
     # Who should lead.
 

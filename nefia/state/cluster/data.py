@@ -13,13 +13,15 @@ from typing import TypeAlias
 
 import msgspec
 
-from nefia.state.cluster.placement import STOPPED
+from nefia.state.cluster.placement import STOPPED, YES
 from nefia.state.cluster.service_lease import OWN_PREFIX, ServiceLease
 from nefia.state.commands import Remember
 
 DATA = f"{OWN_PREFIX}data"
 USES = f"{OWN_PREFIX}data-of"
 """By service, a JSON list of the directories that it has started on."""
+REMOVED = f"{OWN_PREFIX}data-removed"
+"""The keys are the services with data that are known to be removed, and not renamed."""
 
 Layout: TypeAlias = Mapping[str, Collection[str]]
 """The directories that each service declares, even if there are none."""
@@ -79,13 +81,17 @@ def uses_of(lease: ServiceLease) -> dict[str, set[str]]:
 def left_behind(lease: ServiceLease, layout: Layout, local: Layout) -> dict[str, dict[str, str]]:
     """Return the directories that each service would leave, with the service that has used each.
 
-    Suppose that `shop` is gone, that nobody declares its directory, and that `store` is new. Then
-    `store` may be `shop` under another name, so it leaves that directory too. So does an older
-    service whose `accept_local_data`, in `local`, has that directory: it would use any node's copy.
+    Suppose that one change takes `shop` away and brings `store`, and that nobody declares the
+    directory of `shop`. Then `store` may be `shop` under another name, so it leaves that directory
+    too. A service that comes with a later change does not (`noting_removals`).
+
+    A service whose `accept_local_data`, in `local`, has that directory always leaves it, since it
+    would use any node's copy.
     """
     uses = uses_of(lease)
     declared = {path for paths in layout.values() for path in paths}
-    orphans = {path: old for old in uses if old not in layout for path in uses[old] - declared}
+    renamed = sorted(uses.keys() - layout.keys() - lease.remembered(REMOVED).keys())
+    orphans = {path: old for old in renamed for path in uses[old] - declared}
     found = {}
     for name, paths in layout.items():
         if uses.get(name) != {*paths}:
@@ -120,6 +126,21 @@ def noting_start(lease: ServiceLease, layout: Layout, name: str) -> Iterator[Rem
     for old in uses:
         if old not in layout and uses[old] <= in_use:
             yield Remember(USES, old, "")
+
+
+def noting_removals(lease: ServiceLease, layout: Layout, services: Iterable[str]) -> list[Remember]:
+    """Bring `REMOVED` up to date with the leader's `layout`, and the cluster's list of services.
+
+    A service that is gone counts as removed once no other could be taking its place: each has
+    started on all its directories. Its own stay recorded, since it may come back under its name.
+    """
+    uses = uses_of(lease)
+    gone = {old for old, paths in uses.items() if paths} - {*layout, *services}
+    removed = lease.remembered(REMOVED).keys()
+    commands = [Remember(REMOVED, name, "") for name in sorted(removed - gone)]
+    if all(uses.get(name) == {*paths} for name, paths in layout.items()):
+        commands += [Remember(REMOVED, name, YES) for name in sorted(gone - removed)]
+    return commands
 
 
 def noting_leave(

@@ -3,7 +3,7 @@
 import pytest
 
 from nefia.base.errors import Conflict
-from nefia.state.cluster.data import DataRecord, noting_start
+from nefia.state.cluster.data import REMOVED, DataRecord, noting_start
 from tests.config.pushed_files import open_directory as open_directory
 from tests.node.push.machines import machines as machines
 
@@ -11,6 +11,13 @@ from tests.node.push.machines import machines as machines
 def add_service(machines, keys, name="shop"):
     with (machines.directory("n1") / "nefia.yaml").open("a") as file:
         file.write(f"  - {{name: {name}, kind: command, run: ['true'], {keys}}}\n")
+
+
+async def run_services(machines, *names):
+    """These machines start none of the services in their files."""
+    for each in machines.up.values():
+        each.node.member_health.update(services=names)
+    await machines.until(lambda: machines.up["n1"].node.member_health.placement.services == names)
 
 
 async def test_each_directory_needs_a_record_of_its_kind_and_all_one_holder(machines):
@@ -60,6 +67,7 @@ async def test_a_service_does_not_leave_the_directory_that_it_has_started_on(mac
         add_service(machines, keys)
         await machines.push("n1")
     layout = {each.name: [] for each in node.services.status()} | {"shop": ["/var/lib/a"]}
+    await run_services(machines, *layout)
     for command in noting_start(node.machine.service_lease, layout, "shop"):
         await node.replica.change(command)
     with pytest.raises(Conflict, match="shop has its data in /var/lib/a"):
@@ -72,8 +80,13 @@ async def test_a_service_does_not_leave_the_directory_that_it_has_started_on(mac
         await machines.check("n1")
     machines.edit("n1", "first")
     add_service(machines, "data: []", name="store")
-    with pytest.raises(Conflict, match="store may be shop under another name"):
+    with pytest.raises(Conflict, match="store may be shop under another name") as refused:
         await machines.check("n1")
+    assert "removal of shop" in refused.value.hint
+
+    await run_services(machines, *layout.keys() - {"shop"})
+    await machines.until(lambda: node.machine.service_lease.remembered(REMOVED))
+    await machines.check("n1")
 
 
 @pytest.mark.parametrize("path", ["/var/lib/a", "/var/lib/a/uploads"])

@@ -125,12 +125,12 @@ def test_a_project_with_a_volume_in_data_runs_only_on_its_holder(site):
     assert "db has its data in" in holder.type("nefia data accept", fails=True)
     holder.write("srv/db/compose.yaml", text)
 
-    # The next test's project could be this one under another name.
-    set_services(holder, "services: [{name: next, kind: command, run: [sleep, infinity]}]\n")
-    assert "may be db under another name" in holder.type(PUSH, fails=True)
-    holder.type("nefia data accept --accept-loss")
-    set_services(holder, "services: []\n")
-    holder.type(PUSH)
+    replaced = "services: [{name: next, kind: command, run: [sleep, infinity]}]\n"
+    set_services(holder, replaced)
+    assert "removal of db" in holder.type(PUSH, fails=True)
+    for services in ("services: []\n", replaced, "services: []\n"):
+        set_services(holder, services)
+        holder.type(PUSH)
 
 
 def test_a_reboot_lets_a_job_finish(site):
