@@ -175,6 +175,35 @@ def test_many_files_deep_down_hide_no_code_above_them(app, monkeypatch):
     assert differing(app, old | {"lib/tax.js": "two"}, old, old) == ["lib/tax.js"]
 
 
+BEGINNING = "x" * uncopied.MAX_FOUND_BYTES
+
+
+def test_a_large_file_that_differs_only_at_its_end_counts(app, monkeypatch):
+    monkeypatch.setattr(uncopied, "MAX_NAMED_BYTES", len(BEGINNING))
+    old, new = ({"bundle.js": BEGINNING + end} for end in ("one", "two"))
+    for service in command(directory=str(app)), command("node", str(app / "bundle.js")):
+        assert differing(app, old, old, service=service) == []
+        assert differing(app, old, new, service=service) == ["bundle.js"]
+
+
+def test_a_file_beyond_the_limit_hides_no_smaller_one(app, monkeypatch):
+    monkeypatch.setattr(uncopied, "MAX_WHOLE_BYTES", 3 * len(BEGINNING) - 1)
+    old, new = ({"a.mp4": 2 * BEGINNING + end, "b.js": BEGINNING + end} for end in "12")
+    assert differing(app, old, new) == ["b.js"]
+
+
+def test_a_server_that_has_run_out_of_time_is_compared_by_the_beginning(app, monkeypatch):
+    """So is a server of 0.10.0."""
+    service = command(directory=str(app))
+    fill(app, {"bundle.js": f"{BEGINNING}one"})
+    quick = digests(app, service)
+    monkeypatch.setattr(uncopied, "WHOLE_SECONDS", -1)
+    assert [*digests(app, service)] == [f"{app}/bundle.js"]
+    assert uncopied.differing([quick, digests(app, service)]) == []
+    fill(app, {"bundle.js": f"one{BEGINNING}"})
+    assert uncopied.differing([quick, digests(app, service)]) == [f"{app}/bundle.js"]
+
+
 def test_a_digest_depends_on_the_salt(app):
     fill(app, CODE)
     service = command(directory=str(app))

@@ -12,9 +12,11 @@ configuration.
 
 import os
 import re
+import time
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from hashlib import blake2b
 from itertools import combinations, islice
 from pathlib import Path
@@ -32,8 +34,12 @@ from nefia.config.validation.programs import CODE_KEYS, programs_run_by
 DIGEST_BYTES = 16
 MAX_NAMED_BYTES = 16 * 1024 * 1024
 MAX_FOUND_BYTES = 256 * 1024
-"""Of a larger file, only the size and this much of its beginning are compared. The first limit is
-for a file that the settings name, and the second for one that is found in a directory."""
+"""A file's first digest covers its size and this much of its beginning, as on a server of 0.10.0.
+The first limit is for a file that the settings name, and the second for one in a directory."""
+MAX_WHOLE_BYTES = 1024 * 1024 * 1024
+WHOLE_SECONDS = 8.0
+"""The limits on reading all larger files whole. A server that answers late is not compared."""
+BLOCK_BYTES = 1024 * 1024
 MAX_DIRECTORIES = 500
 MAX_FILES = 2000
 """The most that are compared below one directory, from the top down."""
@@ -42,6 +48,9 @@ MAX_LISTED_BYTES = 512 * 1024
 
 IMAGE = "the image "
 """Precedes the name of a container image, which is compared like a file."""
+WHOLE = "the whole of "
+"""Precedes the path of a larger file, for its second digest. A server that lacks that digest is
+still compared by the first."""
 OF_EVERYBODY = ("/", "/etc", "/home", "/opt", "/srv", "/tmp", "/var", "/var/tmp")
 """A service may work in one of these, but few of the files below it are the service's."""
 OPTION = re.compile(r"^-[^=]*=")
@@ -75,15 +84,16 @@ def digests(
         for name, value in kind_of(service).images():
             found[IMAGE + name] = _salted(salt, repr(value).encode())
 
-    for path in _normal(named):
-        if is_compared(path, left_out):
-            found[path] = _digest(path, salt, MAX_NAMED_BYTES)
+    most_bytes = {path: MAX_NAMED_BYTES for path in _normal(named) if is_compared(path, left_out)}
     for directory in _normal(directories):
         for path in islice(_files_below(directory, left_out), MAX_FILES):
-            found.setdefault(path, _digest(path, salt, MAX_FOUND_BYTES))
+            most_bytes.setdefault(path, MAX_FOUND_BYTES)
+    found |= {path: _digest(path, salt, most) for path, most in most_bytes.items()}
     for unit in (each for service in services for each in service.units):
         for key, digest in edits.digests(unit, left_out).items():
             found[key] = _salted(salt, digest.encode())
+    larger = [path for path, most in most_bytes.items() if found[path] and _size(path) > most]
+    found.update(_whole_digests(larger, salt))
     return dict(_listable(found))
 
 
@@ -97,7 +107,9 @@ def differing(servers: Sequence[Mapping[str, str]]) -> list[str]:
         for path, digest in server.items():
             copies.setdefault(path, set()).add(digest)
     unequal = {
-        path for path, each in copies.items() if len(each) > 1 and not edits.is_of_edit(path)
+        path.removeprefix(WHOLE)
+        for path, each in copies.items()
+        if len(each) > 1 and not edits.is_of_edit(path)
     }
     return sorted(unequal.union(*(edits.differing(*pair) for pair in combinations(servers, 2))))
 
@@ -160,6 +172,29 @@ def _digest(path: str, salt: bytes, most_bytes: int) -> str:
     if content.startswith((ELF, SQLITE_HEADER)):
         return ""
     return _salted(salt, b"%d %s" % (size, content))
+
+
+def _size(path: str) -> int:
+    with suppress(OSError):
+        return os.path.getsize(path)
+    return 0
+
+
+def _whole_digests(paths: Iterable[str], salt: bytes) -> Iterator[tuple[str, str]]:
+    """Read the smallest files first, so that a video leaves room for a bundle of scripts."""
+    deadline = time.monotonic() + WHOLE_SECONDS
+    room_bytes = MAX_WHOLE_BYTES
+    for path in sorted(paths, key=_size):
+        if _size(path) > room_bytes:
+            return
+        digest = blake2b(salt, digest_size=DIGEST_BYTES)
+        with suppress(OSError), open(path, "rb") as file:
+            for block in iter(partial(file.read, BLOCK_BYTES), b""):
+                if time.monotonic() > deadline:
+                    return
+                room_bytes -= len(block)
+                digest.update(block)
+            yield WHOLE + path, digest.hexdigest()
 
 
 def _salted(salt: bytes, content: bytes) -> str:
