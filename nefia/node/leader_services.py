@@ -101,6 +101,10 @@ class LeaderServices:
         """Return the count of each tunnel that has called devices `since` then, by `deadline`."""
         return []
 
+    def has_undeclared_data(self) -> bool:
+        """Return whether a running service has the fault `data_undeclared`, by the last look."""
+        return False
+
     async def undeclared_data(self) -> DataUndeclared | None:
         """Look whether a service writes outside its declared directories now."""
         return None

@@ -223,6 +223,9 @@ class StartsInParts(Protocol):
 class WritesAnywhere(Protocol):
     """A service that nothing confines to its declared directories: a unit."""
 
+    def has_undeclared_data(self) -> bool:
+        """Return whether it has the fault `data_undeclared`, by the last look."""
+
     async def undeclared_data(self) -> DataUndeclared | None:
         """Look where it writes now, and where it has saved."""
 

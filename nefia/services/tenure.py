@@ -693,9 +693,15 @@ class TenureManager(LeaderServices):
         counts = [await each.attendance(since, deadline) for each in tunnels]
         return [each for each in counts if each is not None]
 
+    def _unconfined(self) -> list[WritesAnywhere]:
+        return [it.service for it in self.supervisor.all if isinstance(it.service, WritesAnywhere)]
+
+    def has_undeclared_data(self) -> bool:
+        return any(each.has_undeclared_data() for each in self._unconfined())
+
     async def undeclared_data(self) -> DataUndeclared | None:
-        for each in [it.service for it in self.supervisor.all]:
-            if isinstance(each, WritesAnywhere) and (fault := await each.undeclared_data()):
+        for each in self._unconfined():
+            if fault := await each.undeclared_data():
                 return fault
         return None
 

@@ -490,6 +490,21 @@ async def test_a_priority_does_not_make_the_switchover_that_was_called_off(share
         await holds(shared, {"files": "n2"}, seconds=45)
 
 
+@pytest.mark.release
+async def test_a_priority_waits_until_no_unit_has_undeclared_data(shared):
+    with patch.multiple(
+        Writer,
+        create=True,
+        has_undeclared_data=lambda _: True,
+        undeclared_data=AsyncMock(return_value=None),
+        needs_a_stop=AsyncMock(return_value=False),
+    ):
+        shared.up["n2"].node.member_health.update(priority=90)
+        await holds(shared, {"files": "n1"}, seconds=20)
+        Writer.has_undeclared_data = lambda _: False
+        await holds(shared, {"files": "n2"}, seconds=0)
+
+
 async def test_a_node_that_loses_the_lead_does_not_say_that_the_services_stay(shared):
     fault = DataUndeclared("files", ("/var/lib/files",), "/var/lib/files/rows", (UPLOADS,))
     node = shared.up["n1"].node
@@ -518,6 +533,7 @@ async def test_a_drain_or_a_removal_first_tries_the_stop_of_a_unit_that_may_save
     with patch.multiple(
         Writer,
         create=True,
+        has_undeclared_data=lambda _: False,
         undeclared_data=undeclared_data,
         needs_a_stop=AsyncMock(return_value=True),
     ):

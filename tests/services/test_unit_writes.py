@@ -14,6 +14,7 @@ from nefia.base.errors import GuardLost
 from nefia.config import units
 from nefia.config.packages import Package
 from nefia.config.schema.systemd import DROP_IN_NAME, SystemdConfig
+from nefia.config.validation import unit_data
 from nefia.guard.ipc import OpenFile
 from nefia.services.guarded import saved_files
 from nefia.services.guarded.external_service import UnitService
@@ -51,6 +52,7 @@ async def after_each_look(guard, looks, config=INFLUX):
         for _ in looks:
             await trio.sleep(LOOK_SECONDS)
             seen.append(service.status().remarks)
+            assert service.has_undeclared_data() == bool(seen[-1])
         nursery.cancel_scope.cancel()
     assert not service.status().remarks, "it has stopped"
     return seen
@@ -110,7 +112,8 @@ class TestAUnitThatOnlySaves:
         monkeypatch.setattr("trio.to_thread.run_sync", at_once)
         monkeypatch.setattr(units, "show_recent", lambda *_: [self.shown])
         monkeypatch.setattr(saved_files, "package_of", lambda _: Package())
-        monkeypatch.setattr(saved_files, "STATE", tmp_path)
+        monkeypatch.setattr(unit_data, "package_of", lambda _: Package())
+        monkeypatch.setattr(unit_data, "STATE", tmp_path)
         monkeypatch.setattr(saved_files, "LASTING", (tmp_path,))
         clock = SimpleNamespace(time=self.tick)
         monkeypatch.setattr("nefia.services.guarded.unit_writes.time", clock)
@@ -201,7 +204,7 @@ class TestAUnitThatOnlySaves:
         self.save()
         assert await self.found() == []
         package = Package(frozenset({"bind9"}), (f"/etc/{self.own.name}",))
-        monkeypatch.setattr(saved_files, "package_of", lambda _: package)
+        monkeypatch.setattr(unit_data, "package_of", lambda _: package)
         assert await self.found() == [str(self.own)]
 
     @pytest.mark.parametrize(("name", "text"), [("lock", ""), ("__pycache__/a.pyc", "17")])
@@ -225,6 +228,13 @@ class TestAUnitThatOnlySaves:
         self.save(".psql_history")
         assert await self.found() == []
         assert not await self.writes.needs_a_stop()
+
+        guard.open_files.side_effect = None
+        self.writes.has_ended(is_clean=True)
+        self.writes.starts({"unit": "first"})
+        assert not await self.writes.needs_a_stop()
+        self.writes.starts({"unit": "edited"})
+        assert await self.writes.needs_a_stop()
 
     @pytest.mark.parametrize("sibling", ["active", "inactive"])
     async def test_nor_a_directory_that_another_instance_uses_too(self, sibling):

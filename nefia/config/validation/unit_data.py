@@ -8,7 +8,7 @@ decide nothing, and only help the operator to write that key.
 import os
 import pwd
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -23,7 +23,8 @@ STATE = Path("/var/lib")
 """Where packages and `StateDirectory=` keep lasting data."""
 DATA_PLACES = ("/var/spool", "/var/mail", "/var/www", "/srv", "/opt", "/mnt", "/data")
 """With `STATE`, the places below which a directory that a unit names may be its data."""
-_PATH_KEYS = ("WorkingDirectory", "ReadWritePaths", "RequiresMountsFor")
+OWN_KEYS = ("StateDirectory", "ReadWritePaths", "WorkingDirectory")
+"""The properties that `own_directories` reads."""
 
 
 def check_declared(config: Config) -> Iterator[Finding]:
@@ -32,28 +33,48 @@ def check_declared(config: Config) -> Iterator[Finding]:
             yield no_data_key(number, service, likely_directories(service.unit))
 
 
-def likely_directories(unit: str) -> list[str]:
-    """Return the directories that look like a unit's data, but none inside another. Blocks."""
-    found: set[Path] = set()
-    for shown in units.show(unit, "User", "StateDirectory", *_PATH_KEYS):
-        # systemd makes these at the first start.
-        found |= {STATE / name for name in units.words(shown["StateDirectory"])}
-        found |= {it for it in _named_by(unit, shown) if _may_be_data(it) and os.path.isdir(it)}
+def own_directories(unit: str, shown: units.Shown) -> Iterator[Path]:
+    """Yield the directories that a unit names for itself, or that bear its name or its package's.
+
+    Some may not exist. Blocks.
+    """
+    names = _name_of(unit), *package_of(unit).directory_names, *units.words(shown["StateDirectory"])
+    yield from (STATE / each for each in names)
+    yield from _paths(f"{shown['ReadWritePaths']} {shown['WorkingDirectory']}")
+
+
+def outermost(directories: Iterable[Path]) -> list[str]:
+    found = {*directories}
     return sorted(str(each) for each in found if found.isdisjoint(each.parents))
 
 
-def _named_by(unit: str, shown: units.Shown) -> Iterator[Path]:
-    """Yield the paths that a unit names, or that bear its name, its package's or its user's."""
-    for key in _PATH_KEYS:
-        yield from (Path(each.lstrip("!+-")) for each in units.words(shown[key]))
-    name = unit.removesuffix(".service").partition("@")[0]
-    yield STATE / name
-    yield STATE / re.split(r"[-_.]", name)[0]
-    yield from (STATE / each for each in package_of(unit).directory_names)
+def likely_directories(unit: str) -> list[str]:
+    """Return the directories that look like a unit's data, but none inside another. Blocks."""
+    found: list[Path] = []
+    for shown in units.show(unit, *OWN_KEYS, "User", "RequiresMountsFor"):
+        # systemd makes these at the first start.
+        found += [STATE / name for name in units.words(shown["StateDirectory"])]
+        named = *own_directories(unit, shown), *_guesses(unit, shown)
+        found += [each for each in named if _may_be_data(each) and os.path.isdir(each)]
+    return outermost(found)
+
+
+def _guesses(unit: str, shown: units.Shown) -> Iterator[Path]:
+    """Yield the directories that may also be another unit's: pgbouncer runs as postgres."""
+    yield from _paths(shown["RequiresMountsFor"])
+    yield STATE / re.split(r"[-_.]", _name_of(unit))[0]
     if user := shown["User"]:
         yield STATE / user
         with suppress(KeyError):
             yield Path(pwd.getpwnam(user).pw_dir)
+
+
+def _name_of(unit: str) -> str:
+    return unit.removesuffix(".service").partition("@")[0]
+
+
+def _paths(value: str) -> Iterator[Path]:
+    return (Path(each.lstrip("!+-")) for each in units.words(value))
 
 
 def _may_be_data(path: Path) -> bool:

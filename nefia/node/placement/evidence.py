@@ -87,7 +87,7 @@ class Evidence:
             to_move=frozenset(self._records.to_move),
             companions=self._records.companions,
             has_yielded=self._records.has_yielded,
-            has_undeclared_data=self._records.has_undeclared_data,
+            has_undeclared_data=self._records.services().has_undeclared_data(),
             onward=self._onward(),
         )
 

@@ -30,7 +30,6 @@ from attrs import evolve
 
 from nefia.api.hub import dns
 from nefia.api.remarks import Cause, causes
-from nefia.api.remarks.data import DataUndeclared
 from nefia.base.clock import NodeClock
 from nefia.base.errors import NefiaError
 from nefia.node.leader_services import LeaderServices
@@ -155,11 +154,6 @@ class PlacementRecords:
         tunnels_with_dns = self.replica.applier.machine.tunnels.of(TunnelDns).records
         services = self.health.placement.services
         return frozenset(dns.service_name(each) for each in tunnels_with_dns if each in services)
-
-    @property
-    def has_undeclared_data(self) -> bool:
-        details = (each.detail for each in self.services().status() if each.detail)
-        return any(it.code == DataUndeclared.code() for each in details for it in each.remarks)
 
     @property
     def existing(self) -> frozenset[str]:

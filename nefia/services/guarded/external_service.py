@@ -471,6 +471,9 @@ class UnitService(ExternalService[SystemdConfig]):
         await super().stop(reason)
         self._writes.has_ended(is_clean=is_clean)
 
+    def has_undeclared_data(self) -> bool:
+        return self._writes.fault is not None
+
     async def undeclared_data(self) -> DataUndeclared | None:
         return await self._writes.look_now()
 

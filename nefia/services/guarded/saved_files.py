@@ -9,15 +9,16 @@ import stat
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
+from typing import NamedTuple
 
 from nefia.config import units
 from nefia.config.compared import OF_INSTALLER, real_paths
 from nefia.config.data_places import is_token_file
 from nefia.config.packages import package_of
 from nefia.config.schema.systemd import DROP_IN_NAME, SystemdConfig
-from nefia.config.validation.unit_data import STATE
+from nefia.config.validation.unit_data import OWN_KEYS, STATE, outermost, own_directories
 
 LASTING = (STATE, Path("/var/spool"))
 """Elsewhere, as in /srv and /opt, a changed file may just as well be somebody's deployment."""
@@ -25,23 +26,23 @@ MAX_ENTRIES = 5000
 """The most that are looked at below one directory, from the top down."""
 
 
-def state_directories(unit: str, allowed: Sequence[str]) -> list[str]:
-    """Return the directories that are the unit's own, and not in `allowed`.
+class Save(NamedTuple):
+    at: float
+    """The time of day of the file's last write."""
+    path: str
 
-    Its user's home is none of them: pgbouncer runs as postgres, beside a database on every node.
-    """
+
+def undeclared_directories(unit: str, allowed: Sequence[str]) -> list[str]:
+    """Return the unit's own directories for lasting data that are not in `allowed`."""
     name, is_instance, _ = unit.removesuffix(".service").partition("@")
     if is_instance and _has_siblings(unit, name):
         return []
-    named = {STATE / each for each in (name, *package_of(unit).directory_names)}
-    for shown in units.show_recent(unit, "StateDirectory", "ReadWritePaths", "WorkingDirectory"):
-        named |= {STATE / each for each in units.words(shown["StateDirectory"])}
-        paths = units.words(f"{shown['ReadWritePaths']} {shown['WorkingDirectory']}")
-        named |= {Path(each.lstrip("!+-")) for each in paths}
-    lasting = {each for each in named if any(top in each.parents for top in LASTING)}
-    outermost = sorted(str(each) for each in lasting if lasting.isdisjoint(each.parents))
+    own = (
+        it for shown in units.show_recent(unit, *OWN_KEYS) for it in own_directories(unit, shown)
+    )
+    lasting = outermost(each for each in own if any(top in each.parents for top in LASTING))
     tops = real_paths(allowed)
-    return [each for each in outermost if os.path.isdir(each) and not _is_among(each, tops)]
+    return [each for each in lasting if os.path.isdir(each) and not _is_among(each, tops)]
 
 
 def _has_siblings(unit: str, name: str) -> bool:
@@ -50,29 +51,25 @@ def _has_siblings(unit: str, name: str) -> bool:
     return any(each["Id"] != unit and each["ActiveState"] == "active" for each in shown)
 
 
-def saved_in(
-    directories: Iterable[str], allowed: Sequence[str], since: float
-) -> dict[bytes, bytes]:
-    """Return for each directory a file, if any, that was last written at `since` or later."""
-    tops = real_paths(allowed)
-    found = {}
-    for directory in directories:
-        if saved := next((path for path, at in _saves(directory, tops) if at >= since), None):
-            found[os.fsencode(directory)] = os.fsencode(saved)
-    return found
+def last_save(directory: str, allowed: Sequence[str]) -> Save | None:
+    """Return the file below `directory` that was written last."""
+    return max(_saves(directory, real_paths(allowed)), default=None)
 
 
-def last_change(config: SystemdConfig, code: Iterable[str]) -> float:
-    """Return when the unit last got other settings here, or last saved in its `data` or share.
+def is_after_last_change(save: Save, config: SystemdConfig, code: Iterable[str]) -> bool:
+    """Return whether the unit has since got no other settings, nor saved in its `data` or share.
 
     What it has saved elsewhere before that may be from a former life. A newer file shows where it
     saves today, also if that was before the push, or before the daemon's start.
     """
     settings = {*code, *config.all_files, *package_of(config.unit).configuration}
-    times = [at for path in settings if os.path.isabs(path) for at in _changes(path)]
-    for directory in (*config.declared.data, *config.declared.shared_data):
-        times += (at for _, at in _saves(directory, frozenset()))
-    return max(times, default=math.inf)
+    declared = *config.declared.data, *config.declared.shared_data
+    # The settings are usually newer, which spares the walk through a share.
+    times = chain(
+        (at for path in settings if os.path.isabs(path) for at in _changes(path)),
+        (each.at for directory in declared for each in _saves(directory, frozenset())),
+    )
+    return next(times, math.inf) <= save.at and all(at <= save.at for at in times)
 
 
 def _changes(top: str) -> Iterator[float]:
@@ -84,14 +81,14 @@ def _changes(top: str) -> Iterator[float]:
                 yield file.st_ctime
 
 
-def _saves(directory: str, allowed: frozenset[str]) -> Iterator[tuple[str, float]]:
-    """Yield each file with content, and the time of its last write."""
+def _saves(directory: str, allowed: frozenset[str]) -> Iterator[Save]:
+    """Yield each file with content."""
     for entry in islice(_entries(os.path.realpath(directory), allowed), MAX_ENTRIES):
         with suppress(OSError):
             file = entry.stat(follow_symlinks=False)
             if stat.S_ISREG(file.st_mode) and file.st_size > 0 and not is_token_file(entry.name):
                 # A copy may bring any mtime along, and `chown` sets only the ctime.
-                yield entry.path, min(file.st_mtime, file.st_ctime)
+                yield Save(min(file.st_mtime, file.st_ctime), entry.path)
 
 
 def _entries(top: str, allowed: frozenset[str]) -> Iterator[os.DirEntry[str]]:

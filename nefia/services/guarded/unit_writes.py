@@ -12,10 +12,12 @@ That is a fault, and stops nothing. To refuse the writes instead, as Landlock do
 would lose the very data of a program that saves only at its stop.
 """
 
-import math
+import os
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from enum import Enum, auto
+from functools import partial
 from typing import Protocol
 
 import trio
@@ -25,6 +27,7 @@ from nefia.base.errors import GuardLost
 from nefia.base.text import printable
 from nefia.base.threads import in_thread
 from nefia.config import ServiceConfig
+from nefia.config.data_places import has_places
 from nefia.config.schema.service_base import SCRATCH
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.guard.ipc import GuardMessageMalformed, OpenFile
@@ -50,6 +53,20 @@ class Looker(Protocol):
     async def sleep(self, seconds: float) -> None: ...
 
 
+class _Phase(Enum):
+    """What a unit has shown about the files that it saves and closes."""
+
+    UNSTARTED = auto()
+    """This daemon has not started it, so no file counts."""
+    UNTRIED = auto()
+    """It may save only at a planned stop, and has not had one under its present keys."""
+    TRIED = auto()
+    """It has had such a stop, so its files show where it saves."""
+    AT_WORK = auto()
+    """It has held a file open for writing in a declared directory, so its saved files do not count.
+    That lasts until it starts with other settings."""
+
+
 class UnitWrites:
     """The writes of one service. `config` returns its settings, which a reload may change."""
 
@@ -59,27 +76,26 @@ class UnitWrites:
         self._config = config
         self._code: Mapping[str, object] = {}
         """The digests of the unit's files at its last start, by their paths."""
-        self._started_at = math.inf
+        self._started_at = 0.0
         """The time of day of its first start with those files."""
-        self._holds_its_data = False
-        """Since then, it has held a file open for writing in a declared directory."""
-        self._has_stopped = False
-        """It has had a planned stop under its present keys, at which it would have saved."""
+        self._phase = _Phase.UNSTARTED
         self._threads = trio.CapacityLimiter(1)
 
     def starts(self, code: Mapping[str, object]) -> None:
-        if code != self._code or self._started_at == math.inf:
+        if self._phase is _Phase.UNSTARTED or code != self._code:
             self._code = code
             self._started_at = time.time()
-            self._holds_its_data = False
+            if self._phase is not _Phase.TRIED:
+                self._phase = _Phase.UNTRIED
 
     def has_ended(self, *, is_clean: bool) -> None:
-        self._has_stopped |= is_clean and self._started_at < math.inf
+        if is_clean and self._phase is _Phase.UNTRIED:
+            self._phase = _Phase.TRIED
 
     async def needs_a_stop(self) -> bool:
         """Return whether only a stop would show that it saves in an undeclared directory."""
         with suppress(GuardLost, GuardMessageMalformed):
-            return not self._has_stopped and bool(await self._doubtful_directories())
+            return self._phase is _Phase.UNTRIED and bool(await self._doubtful_directories())
         return False
 
     async def watch(self) -> None:
@@ -120,12 +136,21 @@ class UnitWrites:
         return await in_thread(self._saved_in, directories, limiter=self._threads)
 
     def _saved_in(self, directories: list[str]) -> dict[bytes, bytes]:
+        """Blocks."""
+        allowed = self._of_any_service()
+        found = {}
+        for directory in directories:
+            save = saved_files.last_save(directory, allowed)
+            if save and self._is_current(save):
+                found[os.fsencode(directory)] = os.fsencode(save.path)
+        return found
+
+    def _is_current(self, save: saved_files.Save) -> bool:
         """Blocks. A unit without data may have old files from its package's installation."""
+        if save.at >= self._started_at:
+            return True
         config = self._config()
-        since = self._started_at
-        if config.declared.data or config.declared.shared_data:
-            since = min(since, saved_files.last_change(config, self._code))
-        return saved_files.saved_in(directories, self._of_any_service(), since)
+        return has_places(config) and saved_files.is_after_last_change(save, config, self._code)
 
     async def _open_files(self, but: Sequence[str]) -> dict[bytes, bytes]:
         config = self._config()
@@ -138,15 +163,17 @@ class UnitWrites:
         There are none for a database that is seen at work elsewhere. Its former directory is often
         its user's home, where psql keeps its history.
         """
-        if self._holds_its_data or self._started_at == math.inf:
+        if self._phase in (_Phase.UNSTARTED, _Phase.AT_WORK):
             return []
-        arguments = self._config().unit, self._of_any_service()
-        found = await in_thread(saved_files.state_directories, *arguments, limiter=self._threads)
-        declared = self._config().declared
-        if found and (declared.data or declared.shared_data):
-            held = await self._open_files(declared.accept_local_data)
-            self._holds_its_data = bool(held) and not await self._open_files(declared.places)
-        return [] if self._holds_its_data else found
+        config = self._config()
+        look = partial(saved_files.undeclared_directories, config.unit, self._of_any_service())
+        found = await in_thread(look, limiter=self._threads)
+        if found and has_places(config):
+            held = await self._open_files(config.declared.accept_local_data)
+            if held and not await self._open_files(config.declared.places):
+                self._phase = _Phase.AT_WORK
+                return []
+        return found
 
     def _of_any_service(self) -> list[str]:
         """Nothing tells who has written a file, so another service's places do not count."""
