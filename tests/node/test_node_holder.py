@@ -9,6 +9,8 @@ from attrs import evolve
 from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.raft.leader_preference import best_first
 from nefia.services.checks.health import Health
+from nefia.state.cluster.placement import STRIKES, Strikes, text_of
+from nefia.state.commands import Remember
 from tests.node.configurations import configure
 from tests.node.data_site import NAMES, PLAIN, ROWS, SHOP, DataSite
 from tests.node.simulated import at_once
@@ -159,6 +161,37 @@ async def test_a_holder_returns_at_once_from_a_drain(nursery):
     await site.until(lambda: has_left(site, "n1"))
     await site.ask(site.leader, "resume", id="n1")
     await site.until(lambda: site.running() == ON_HOLDER, 3)
+
+
+async def with_two_strikes(nursery, *, seconds_ago):
+    """After its next failure, n1 would have to prove itself for a minute or more."""
+    site = await pinned(nursery, SHOP, PLAIN)
+    node = site.up["n1"].node
+    strikes = Strikes(2, at_ms=node.machine.time_ms)
+    await node.replica.change(Remember(STRIKES, "n1", text_of(strikes)))
+    await trio.sleep(seconds_ago)
+    return site
+
+
+async def test_a_holder_returns_at_once_from_a_restart_whatever_its_earlier_strikes(nursery):
+    site = await with_two_strikes(nursery, seconds_ago=16)
+    await site.leave("n1")
+    await site.until(lambda: has_left(site, "n1"))
+    await site.restart("n1")
+    await site.until(lambda: site.running() == ON_HOLDER, 5)
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("failure", ["just before", "a crash", "while it is away"])
+async def test_a_holder_that_has_failed_still_proves_itself(nursery, failure):
+    site = await with_two_strikes(nursery, seconds_ago=1 if failure == "just before" else 16)
+    site.crash("n1") if failure == "a crash" else await site.leave("n1")
+    await site.until(lambda: has_left(site, "n1"))
+    if failure == "while it is away":
+        await site.up[site.leader].node.placement.records.note_strike("n1", is_suspect=False)
+    await site.restart("n1")
+    await trio.sleep(10)
+    assert has_left(site, "n1")
 
 
 @pytest.mark.parametrize("features", [SAFE_DEFAULTS_LEVEL, None])

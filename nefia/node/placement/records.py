@@ -40,6 +40,7 @@ from nefia.raft.leader_preference import UNKNOWN, Ability, Eligibility
 from nefia.state.cluster.placement import (
     AUTO_FAILURES,
     CALLED,
+    FIRST_SUSPICION_MS,
     NODE,
     PASSED_OVER,
     SERVED,
@@ -99,6 +100,8 @@ class PlacementRecords:
         """The voters for which `Voter.has_overtaken` holds."""
         self._term = term
         self._blamed_predecessor = ""
+        self._left_in_order: dict[str, Strikes] = {}
+        """The predecessor, if `Voter.has_left_in_order` held for it, with its strikes then."""
         self._noted: dict[str, Strikes] = {}
         """The strikes that this leader has recorded, or has tried to."""
         self._was_eligible: dict[str, bool] = {}
@@ -147,6 +150,9 @@ class PlacementRecords:
         committed = self.health.placement.strikes.get(node_id, Strikes())
         noted = self._noted.get(node_id, committed)
         return noted if noted.at_ms > committed.at_ms else committed
+
+    def has_left_in_order(self, node_id: str) -> bool:
+        return self._left_in_order.get(node_id) == self.strikes_of(node_id)
 
     @property
     def companions(self) -> frozenset[str]:
@@ -216,10 +222,18 @@ class PlacementRecords:
             if not is_resumed:
                 unreleased = placement.served if machine.service_lease.held else ""
                 self._blame_predecessor(nursery, unreleased, called)
+                if not machine.service_lease.held:
+                    self._note_planned_stop(placement.served)
             if called:
                 nursery.start_soon(self.write, Remember(SERVED, CALLED, ""))
             if placement.served != server:
                 nursery.start_soon(self.write, Remember(SERVED, NODE, server))
+
+    def _note_planned_stop(self, node_id: str) -> None:
+        """A leader that makes way for a failure stops in order too, but it has a fresh strike."""
+        strikes = self.strikes_of(node_id)
+        if max(strikes.suspect_until_ms, strikes.at_ms + FIRST_SUSPICION_MS) <= self._now_ms():
+            self._left_in_order = {node_id: strikes}
 
     def _blame_predecessor(self, nursery: trio.Nursery, unreleased: str, called: str) -> None:
         """Record a strike against the node whose failure has made this node the leader, if any.
