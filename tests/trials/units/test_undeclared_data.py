@@ -1,4 +1,4 @@
-"""Debian's InfluxDB writes elsewhere than it declares. Seven other servers, declared well, do not.
+"""Debian's InfluxDB and Radicale write elsewhere than they declare. Seven other servers do not.
 
 The tests run on one cluster, and each follows the last.
 """
@@ -25,10 +25,10 @@ from tests.waiting import at_leisure
 INSTALL = """set -e
 printf '#!/bin/sh\\nexit 101' > /usr/sbin/policy-rc.d && chmod +x /usr/sbin/policy-rc.d
 apt-get install --yes --no-install-recommends influxdb influxdb-client postgresql mariadb-server \\
-    redis-server mosquitto mosquitto-clients kea-dhcp4-server nginx-light haproxy curl
+    redis-server mosquitto mosquitto-clients kea-dhcp4-server nginx-light haproxy curl radicale
 rm /usr/sbin/policy-rc.d
 systemctl --quiet disable influxdb postgresql mariadb redis-server mosquitto kea-dhcp4-server \\
-    nginx haproxy
+    nginx haproxy radicale
 """
 INFLUX = {"name": "influx", "kind": "systemd", "unit": "influxdb"}
 OWN = "/var/lib/influxdb"
@@ -47,7 +47,7 @@ SLOW_UPLOAD = "head -c 900000 /dev/zero | curl -sH Expect: --limit-rate 100k -T 
 
 @pytest.fixture(scope="module")
 def site(debian, image, timeouts) -> Iterator[Site]:
-    layers = Path(f"{with_packages(debian, 'eight-servers', INSTALL)}:{image}")
+    layers = Path(f"{with_packages(debian, 'nine-servers', INSTALL)}:{image}")
     with scratch() as directory:
         share = directory / "share"
         share.mkdir()
@@ -94,6 +94,31 @@ def test_no_planned_step_leaves_a_database_behind_and_the_remedy_works(site):
     first.type(move)
     await_row(second)
     lead_with(site, first)
+
+
+def test_files_that_were_saved_and_closed_before_the_push_count(site):
+    """Radicale's data is copied to the share, but its configuration never names that."""
+    first, second = site.machines
+    own, share = "/var/lib/radicale/collections", "/var/nas/collections"
+    conf, drop_in = "/etc/radicale/config", "/etc/systemd/system/radicale.service.d/share.conf"
+    radicale = {"name": "radicale", "kind": "systemd", "unit": "radicale", "shared_data": [share]}
+    calendar = "curl -fsS -u shop:secret localhost:5232/shop/orders/"
+    first.type(f"sed -i 's/^type = remote_user/type = none/' {conf} && systemctl start radicale")
+    at_leisure(partial(first.succeeds, f"{calendar} -X MKCALENDAR"), "it has a calendar", pause=1)
+    first.type(f"systemctl stop radicale && cp -a {own} /var/nas/")
+
+    configure(site, ON_SHARE, json.dumps(radicale | {"files": [conf]}))
+    assert "/var/lib/radicale," in first.type(f"nefia data accept && {PUSH}", fails=True)
+
+    first.type(f"sed -i 's,^#filesystem_folder.*,filesystem_folder = {share},' {conf}")
+    first.write(drop_in.lstrip("/"), f"[Service]\nReadWritePaths={share}\n")
+    configure(site, ON_SHARE, json.dumps(radicale | {"files": [conf, drop_in]})).type(PUSH)
+    first.type(f"nefia cluster transfer-leader --to {second}")
+    at_leisure(partial(second.succeeds, calendar), f"{second} has the calendar", SECONDS, pause=1)
+    lead_with(site, first)
+
+    # After this removal, the next tests' new services need no --accept-loss.
+    configure(site, ON_SHARE).type(PUSH)
 
 
 def test_a_database_that_claims_to_store_nothing_is_undone(site):
