@@ -3,7 +3,8 @@
 It needs a package index.
 """
 
-import re
+import subprocess
+import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
@@ -46,8 +47,9 @@ def site(debian: str, timeouts) -> Iterator[Site]:
             (files / link).unlink()
         lock = export(RELEASE, files / OLD_CHECKOUT) / "packaging/requirements.txt"
         # pip would judge the lock's markers by its own Python.
-        pins = re.findall(r"(?m)^\w\S+==\S+", lock.read_text())
-        download(files, "--no-deps", "--only-binary=:all:", "--python-version=3.11", *pins)
+        uv = (sys.executable, "-m", "uv", "pip", "compile", "--quiet", "--python-version=3.11")
+        pins = subprocess.check_output([*uv, "--no-header", "--no-annotate", lock], text=True)
+        download(files, "--no-deps", "--only-binary=:all:", "--python-version=3.11", *pins.split())
         with scratch() as disks, Site(disks, nspawn(image), network=MANUAL) as site:
             with ThreadPoolExecutor(2) as pool:
                 list(pool.map(install_the_release, site.machines))
