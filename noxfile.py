@@ -37,14 +37,15 @@ def types(session: nox.Session) -> None:
 
 @nox.session
 def release(session: nox.Session) -> None:
-    """The gate of a release, or the named stages. As root; `-- --help` has the options."""
+    """The gates of a release, or the named stages. As root; `-- --help` has the options."""
     check = ("-m", "tests.release_check.run", *session.posargs)
     # Installing takes minutes, and would replace nefia under a check that is running.
     session.run(sys.executable, *check, "--preflight", external=True, log=False)
     options = {argument.partition("=")[0] for argument in session.posargs}
-    if options & {"-h", "--help", "--list", "--table", "--json"}:
+    if options & {"-h", "--help", "--list", "--table"}:
         return
     install(session, "release")
+    session.install("--constraint", LOCK, "pysyncobj")  # A test imports each benchmark.
     session.run_install("scripts/setup-system", external=True)
     # After Ctrl-C, a stage needs time to end its daemons and containers.
     session.run("python", *check, interrupt_timeout=None)

@@ -1,16 +1,16 @@
-"""Which markers put a test into the landing check, and which into a stage of `nox -s release`.
+"""Which markers put a test into the landing check. The gates of a release run every test.
 
-| a test with these markers             | is run by                 |
+| a test with these markers             | is also run by            |
 |---------------------------------------|---------------------------|
 | none                                  | `scripts/test`            |
 | `slow`                                | `scripts/test --slow`     |
-| `release`                             | `nox -s release`          |
-| `realtime`, `end_to_end` or `netns`   | `nox -s release`          |
+| `release`                             | nothing                   |
+| `realtime`, `end_to_end` or `netns`   | nothing                   |
 | one of those three, and `smoke`       | `scripts/test --realtime` |
 | one of those three, and `quick`       | `scripts/test`            |
 
 .ci/run runs the tests of all three forms of `scripts/test`. The tests in tests/trials/ take
-minutes, so they are marked `trial`, and only the stage that names them runs them.
+minutes, so they are marked `trial`, and each of their files is a stage of its own.
 """
 
 import pytest

@@ -1,5 +1,5 @@
-# The landing check for every change, and the long checks each week, with that day's seeds.
-# contributing/testing.md describes both.
+# The landing check for every change, and each week the gates with more rounds and that day's
+# seeds, and the tools. contributing/testing.md describes them.
 name: checks
 
 on:
@@ -9,10 +9,6 @@ on:
   schedule:
     - cron: "17 1 * * 6"
   workflow_dispatch:
-    inputs:
-      stages:
-        description: A stage, a group, gate or long
-        default: long
 
 permissions:
   contents: read
@@ -33,37 +29,20 @@ jobs:
       - name: Run the landing check as root, which its network namespaces need
         run: sudo env "PATH=$PATH" .ci/run
 
-  stages:
+  weekly:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
-    outputs:
-      names: ${{ steps.list.outputs.names }}
-      seeds: ${{ steps.list.outputs.seeds }}
-    steps:
-      - uses: actions/checkout@v4
-        with:
-          persist-credentials: false
-      - uses: actions/setup-python@v5
-        with:
-          python-version-file: .python-version
-      - name: List the stages, and choose their seeds
-        id: list
-        env:
-          STAGES: ${{ inputs.stages || 'long' }}
-        run: |
-          scripts/setup
-          names=$(.venv/bin/python -m tests.release_check.run --json "$STAGES")
-          echo "names=$names" >>"$GITHUB_OUTPUT"
-          if [ "$STAGES" != gate ]; then echo "seeds=--seeds=$(date -I)" >>"$GITHUB_OUTPUT"; fi
-
-  stage:
-    needs: stages
-    runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 360
     strategy:
       fail-fast: false
       matrix:
-        stage: ${{ fromJSON(needs.stages.outputs.names) }}
+        command:
+          - .venv/bin/nox -s release -- nodes --form normal --seeds "$(date -I)"
+          - .venv/bin/nox -s release -- machines --form normal --seeds "$(date -I)"
+          - .venv/bin/python -m tests.kernel --limit 20000
+          - .venv/bin/python -m tests.mutants.run
+          - .venv/bin/python -m tests.model.run
+          - .venv/bin/python -m benchmarks.regression --rounds 9
     steps:
       - uses: actions/checkout@v4
         with:
@@ -77,14 +56,13 @@ jobs:
           node-version: 26
       - name: Let other users reach the checkout, since some tests run nefia as nobody
         run: chmod o+x "$HOME"
-      - name: Run the stage as root
-        env:
-          STAGE: ${{ matrix.stage }}
-          SEEDS: ${{ needs.stages.outputs.seeds }}
+      - name: Install the tools
         run: |
           scripts/setup
-          sudo apt-get update -qq
-          sudo env "PATH=$PATH" .venv/bin/nox -s release -- --jobs 1 ${SEEDS:+"$SEEDS"} "$STAGE"
+          sudo scripts/setup-system
+          sudo apt-get install -y --no-install-recommends spin qemu-system-x86
+      - name: Run it as root
+        run: sudo env "PATH=$PATH" ${{ matrix.command }}
       - name: Keep the logs
         if: always()
         uses: actions/upload-artifact@v4
@@ -92,3 +70,4 @@ jobs:
           name: logs-${{ strategy.job-index }}
           path: .nox/release-check/
           include-hidden-files: true
+          if-no-files-found: ignore

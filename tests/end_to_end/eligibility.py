@@ -31,7 +31,7 @@ WITNESS = {"cluster": {"may_lead": False}}
 PREFERRED = {"priority": 100}
 SETTLED = "a healthy cluster, and a client that is served by its leader"
 LOOK_SECONDS = 0.05
-FLAPS, FLAPS_EVERY_SECONDS = 36, 17.0
+FLAPS_EVERY_SECONDS = 17.0
 FLAP_SECONDS = 1.0
 
 
@@ -232,10 +232,10 @@ def kill_others(scene: Scene, kills: int) -> None:
         scene.served_after(at, [drained])
 
 
-def flap(scene: Scene) -> int:
+def flap(scene: Scene, times: int) -> int:
     """Return how often the services moved while the preferred node's interface flapped."""
     preferred, _ = scene.settle()
-    for _ in range(FLAPS):
+    for _ in range(times):
         with faults.pulled_cable(preferred):
             time.sleep(FLAP_SECONDS)
         time.sleep(FLAPS_EVERY_SECONDS - FLAP_SECONDS)

@@ -17,7 +17,6 @@ SESSION = (
     "tests/hub/connections/test_conntrack.py",
     "tests/hub/connections/test_inherited_entries.py",
     "tests/end_to_end/test_access.py",
-    "tests/end_to_end/test_networkd.py",
     "tests/end_to_end/test_flows.py",
     "tests/end_to_end/test_gateway.py",
     "tests/end_to_end/test_tunnel_test.py",

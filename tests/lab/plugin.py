@@ -33,6 +33,8 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     if item.path.is_relative_to(TRIALS):
         item.add_marker("trial")
         item.add_marker(pytest.mark.timeout(0))  # Its stage has a time limit.
+        if "debian" in item.fixturenames:
+            item.add_marker("machines")
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

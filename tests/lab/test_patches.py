@@ -1,4 +1,4 @@
-"""The patches of the long checks still fit the source, which they would show only at a release."""
+"""The patches of the trials still fit the source, which they would show only at a release."""
 
 import ast
 from importlib import import_module

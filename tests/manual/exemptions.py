@@ -66,8 +66,8 @@ SYSTEM_COMMANDS = (
     "cp packaging/",
     'cp -rsf "$(dirname',
 )
-"""These need a package manager or systemd. The stages `setup`, `installer` and `install` run
-them."""
+"""These need a package manager or systemd. The stages `first_hub`, `installer` and `install`
+run them."""
 
 
 def runnable(block: Block) -> list[tuple[str, str]]:

@@ -1,4 +1,4 @@
-"""Runs a stage's commands within its time limit, and judges how they ended."""
+"""Runs a stage's command within its time limit, and judges how it ended."""
 
 import os
 import shlex
@@ -26,47 +26,33 @@ class Interrupted(Exception):
     """The check was interrupted, and has ended the command."""
 
 
-def spelled_out(command: list[str], python: str) -> list[str]:
-    """A command begins with the path of a script, or with a module that `python` has to run."""
-    return command if "/" in command[0] else [python, "-m", *command]
-
-
-def run_all(
-    commands: Sequence[list[str]], checkout: Path, log: Path, minutes: float, interrupted: Event
+def run(
+    command: Sequence[str], checkout: Path, log: Path, minutes: float, interrupted: Event
 ) -> tuple[str, str]:
-    """Return the worst outcome, and its reasons. A failure does not stop the later commands."""
-    deadline = time.monotonic() + minutes * 60
-    failures, lacks = [], []
-    with log.open("w") as output, log.open(errors="replace") as written:
-        for command in commands:
-            program = command[0]
-            print(f"$ {shlex.join(spelled_out(command, 'python'))}", file=output, flush=True)
-            written.read()
-            try:
-                status = _run(command, checkout, output, deadline, interrupted)
-            except TimeoutError:
-                failures.append(f"{program} was stopped at the limit of {minutes:g} minutes")
-                break
-            except Interrupted:
-                lacks.append("interrupted")
-                break
-            lines = written.read().strip().splitlines() or ["no output"]
-            notices = [line for line in lines if line.startswith(not_tested.PREFIX)]
-            # .ci/run succeeds although it has skipped tests, and says so in its last line.
-            has_skipped = status == 0 and lines[-1] in notices
-            if has_skipped or (status == not_tested.STATUS and notices):
-                lacks.append(notices[-1].removeprefix(not_tested.PREFIX))
-            elif status:
-                failures.append(f"{program} exited with {status}: {lines[-1][:MAX_REASON]}")
-    return FAILED if failures else NOT_RUN if lacks else PASSED, "; ".join(failures + lacks)
+    """Return the outcome, and its reason."""
+    with log.open("w") as output:
+        print(f"$ python -m {shlex.join(command)}", file=output, flush=True)
+        try:
+            status = _run(command, checkout, output, time.monotonic() + minutes * 60, interrupted)
+        except TimeoutError:
+            return FAILED, f"stopped at the limit of {minutes:g} minutes"
+        except Interrupted:
+            return NOT_RUN, "interrupted"
+    if status == 0:
+        return PASSED, ""
+    lines = log.read_text(errors="replace").strip().splitlines()
+    notices = [line for line in lines if line.startswith(not_tested.PREFIX)]
+    if status == not_tested.STATUS and notices:
+        return NOT_RUN, notices[-1].removeprefix(not_tested.PREFIX)
+    return FAILED, f"exited with {status}: {lines[-1][:MAX_REASON]}"
 
 
 def _run(
-    command: list[str], checkout: Path, output: TextIO, deadline: float, interrupted: Event
+    command: Sequence[str], checkout: Path, output: TextIO, deadline: float, interrupted: Event
 ) -> int:
     """Return the exit status, or raise TimeoutError or Interrupted. Its process group is ended."""
     with subprocess.Popen(
-        spelled_out(command, sys.executable),
+        [sys.executable, "-m", *command],
         cwd=checkout,
         env=environment(),
         stdin=subprocess.DEVNULL,

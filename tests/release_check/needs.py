@@ -1,43 +1,47 @@
-"""What a stage needs of the machine, and how to install it."""
+"""Installs what the gates need, beyond the tools of `scripts/setup-system`.
+
+A test that lacks something fails, or is skipped with its reason. Neither passes a stage.
+"""
 
 import os
-import shutil
 import subprocess
 import sys
-from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from attrs import frozen
-
 from tests import ROOT
-from tests.releases import RELEASES
 
 NODE_MODULES = ROOT / ".nox" / "npm" / "node_modules"
-INSTALL_SECONDS = 1200
+NPM_PACKAGES = ("@modelcontextprotocol/inspector@2.19.0", "oidc-provider@9")
+
+# nginx comes first, since LemonLDAP::NG would otherwise bring another web server.
+FOR_NODES = """
+acl bind9-dnsutils chromium groff-base openssh-client openssh-server pebble systemd
+spin gcc libc6-dev
+etcd-server patroni postgresql python3-etcd
+golang-go gunicorn python3-celery ruby
+nginx liblemonldap-ng-portal-perl libdbd-sqlite3-perl libio-string-perl
+libgd-securityimage-perl libimage-magick-perl libstring-random-perl
+"""
+FOR_MACHINES = """
+bind9-dnsutils openssh-client openssh-server pebble rsync sqlite3 tinyproxy-bin
+podman runc
+qemu-system-x86 e2fsprogs
+qemu-user-static gcc-aarch64-linux-gnu libc6-dev-arm64-cross
+"""
 
 
-@frozen
-class Need:
-    name: str
-    is_met: Callable[[], object]
-    install: tuple[str, ...] = ()
-    """The command that may meet it."""
+def install_for_nodes() -> None:
+    _install_from_debian(FOR_NODES)
+    options = (f"--prefix={NODE_MODULES.parent}", "--no-package-lock", "--ignore-scripts")
+    _run("npm", "install", "--prefer-offline", *options, *NPM_PACKAGES)
 
 
-def first_unmet(needs: Iterable[Need]) -> Need | None:
-    """Install what is missing, in order, and return the first need that this does not meet."""
-    for need in needs:
-        if not need.is_met() and need.install and shutil.which(need.install[0]):
-            print(f"Installing {need.name}.", flush=True)
-            argv = ("timeout", "--foreground", str(INSTALL_SECONDS), *need.install)
-            subprocess.run(argv, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL)
-        if not need.is_met():
-            return need
-    return None
+def install_for_machines() -> None:
+    _install_from_debian(FOR_MACHINES)
 
 
 def environment() -> dict[str, str]:
-    """Return the variables of a stage's commands, with which they find what is installed."""
+    """Return the variables of a stage's command, with which it finds what is installed."""
     path = (Path(sys.executable).parent, os.environ["PATH"], NODE_MODULES / ".bin")
     # With CI, Hypothesis repeats its examples. PYTEST_ADDOPTS could deselect tests, and
     # PYTHONOPTIMIZE would remove the trials' assertions.
@@ -49,84 +53,24 @@ def environment() -> dict[str, str]:
     }
 
 
-def debian(package: str, program: str = "") -> Need:
-    """Return the need for a program, which by default has the name of its Debian package."""
-    options = ("--yes", "-qq", "--no-install-recommends", "-oDPkg::Lock::Timeout=300")
-    name = f"{program} (Debian's {package})" if program else package
-    install = ("apt-get", "install", *options, package)
-    return Need(name, lambda: shutil.which(program or package), install)
+def _install_from_debian(packages: str) -> None:
+    missing = [each for each in packages.split() if not _is_installed(each)]
+    if missing:
+        options = ("--yes", "-qq", "--no-install-recommends", "-oDPkg::Lock::Timeout=300")
+        _run("apt-get", "update", "-qq")
+        # One at a time, so that a package which this system lacks costs only its own tests.
+        for package in missing:
+            _run("apt-get", "install", *options, package)
 
 
-def library(package: str) -> Need:
-    """Return the need for a Debian package that has no program."""
-    return Need(package, Path("/usr/share/doc", package).exists, debian(package).install)
+def _is_installed(package: str) -> bool:
+    query = ("dpkg-query", "--show", "--showformat=${db:Status-Status}", package)
+    return subprocess.run(query, capture_output=True, text=True).stdout == "installed"
 
 
-def npm(package: str, version: str) -> tuple[Need, ...]:
-    options = (f"--prefix={NODE_MODULES.parent}", "--no-package-lock", "--ignore-scripts")
-    install = ("npm", "install", *options, f"{package}@{version}")
-    listing = NODE_MODULES.with_name("package.json")
-
-    def is_installed() -> bool:
-        # An interrupted installation leaves the package's directory, but does not list it.
-        return listing.exists() and f'"{package}"' in listing.read_text()
-
-    return debian("npm"), Need(f"npm's {package}", is_installed, install)
-
-
-def _has_recent_node() -> bool:
-    script = "process.exit(parseInt(process.versions.node) >= 26 ? 0 : 1)"
-    return not subprocess.run(["env", "node", "-e", script]).returncode
-
-
-def _has_freezer() -> bool:
-    from tests.lab.freezer import has_freezer  # It needs Trio, which nox's own Python may lack.
-
-    return has_freezer()
-
-
-def _has_releases() -> bool:
-    return not subprocess.run(["git", "cat-file", "-e", RELEASES[0]], cwd=ROOT).returncode
-
-
-AS_ROOT = (Need("root", lambda: os.geteuid() == 0),)
-HISTORY = (Need("the releases' commits (git fetch --unshallow)", _has_releases),)
-MICROMAMBA = (Need("micromamba, to install from conda-forge", lambda: shutil.which("micromamba")),)
-FREEZER = (Need("the freezer of cgroup v1", _has_freezer),)
-NETWORK = (
-    *AS_ROOT,
-    Need("/dev/net/tun", Path("/dev/net/tun").exists),
-    Need("cgroup v2", lambda: " cgroup2 " in Path("/proc/self/mounts").read_text()),
-    debian("iproute2", "ip"),
-    debian("nftables", "nft"),
-    debian("iputils-ping", "ping"),
-    debian("wireguard-tools", "wg-quick"),
-    debian("wireguard-go"),
-    debian("strace"),
-    debian("dnsmasq-base", "dnsmasq"),
-    debian("bind9-dnsutils", "dig"),
-)
-# Ubuntu has mmdebstrap, but not the keys with which it checks Debian's packages.
-IMAGES = (*AS_ROOT, debian("mmdebstrap"), library("debian-archive-keyring"))
-CONTAINERS = (*NETWORK, *IMAGES, debian("systemd-container", "systemd-nspawn"))
-GUEST = (*IMAGES, debian("qemu-system-x86", "qemu-system-x86_64"), debian("e2fsprogs", "mke2fs"))
-LEMONLDAP = (
-    debian("nginx"),  # It comes first, or the next would bring another web server.
-    *map(library, ("liblemonldap-ng-portal-perl", "libdbd-sqlite3-perl", "libio-string-perl")),
-    *map(library, ("libgd-securityimage-perl", "libimage-magick-perl", "libstring-random-perl")),
-)
-NODE = Need("Node.js 26, which Debian lacks", _has_recent_node)
-OIDC_PROVIDER = (*npm("oidc-provider", "9"), NODE)
-SPIN = (debian("spin"), debian("gcc"), library("libc6-dev"))
-SUITE = (
-    *NETWORK,
-    *SPIN,
-    debian("iptables"),
-    debian("openssh-server", "sshd"),
-    debian("chromium"),
-    debian("groff-base", "groff"),
-    debian("pebble"),
-    *npm("@modelcontextprotocol/inspector", "2.19.0"),
-    NODE,
-)
-"""scripts/setup-system installs the other tools of pytest's tests, whose skips name them."""
+def _run(*argv: str) -> None:
+    print(*argv, flush=True)
+    command = ("env", "DEBIAN_FRONTEND=noninteractive", *argv)
+    done = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL)
+    if done.returncode:
+        print(f"{argv[0]} has failed, so some tests will lack their tools.", flush=True)

@@ -9,6 +9,8 @@ from typing import NamedTuple
 PASSED = "passed"
 FAILED = "failed"
 NOT_RUN = "not-run"
+STARTED = "started"
+"""If no other result follows it, the stage still runs, or the check was killed."""
 
 
 class Result(NamedTuple):

@@ -1,20 +1,18 @@
-"""Run the gate of a release, or the named stages, and print their results.
+"""Run the two gates of a release, or the named stages, and print their results.
 
-The exit status is 0 only if each of them has passed. The results and the logs are kept in
-.nox/release-check/, in a directory for each version of nefia.
+Whatever has passed on this commit is left out, so the same command continues an interrupted run.
+The exit status is 0 only if each stage has passed. Results and logs are in .nox/release-check/.
 """
 
 import argparse
-import ast
 import fcntl
-import json
 import shlex
 import signal
 import sys
 import threading
 import time
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager, suppress
 from itertools import groupby
@@ -22,18 +20,16 @@ from pathlib import Path
 
 import nefia
 from tests import ROOT
-from tests.release_check import results
-from tests.release_check.commands import POLL_SECONDS, run_all, spelled_out
-from tests.release_check.needs import first_unmet
-from tests.release_check.results import NOT_RUN, PASSED, Result
-from tests.release_check.selection import named
-from tests.release_check.stage import FULL, LIMIT_MINUTES, NORMAL, SHORT, Stage
-from tests.release_check.stages import STAGES
+from tests.release_check import commands, needs, results
+from tests.release_check.results import FAILED, NOT_RUN, PASSED, STARTED, Result
+from tests.release_check.stages import FORMS, GATES, MACHINES, NODES, Stage, all_stages, named
 
-DIRECTORY = Path(".nox/release-check", nefia.__version__)
-RESULTS = DIRECTORY / "results.txt"
+DIRECTORY = Path(".nox/release-check")
 DEFAULT_JOBS = 3
 """Most stages mainly wait. On two cores, more can starve their daemons until a lease runs out."""
+LIMIT_MINUTES = {"short": 120, "normal": 120, "full": 540}
+"""A stage that takes longer is taken to hang."""
+INSTALLERS = {NODES: needs.install_for_nodes, MACHINES: needs.install_for_machines}
 
 
 def first_seed(text: str) -> int:
@@ -42,17 +38,55 @@ def first_seed(text: str) -> int:
 
 
 def report(stage: Stage, message: str) -> None:
-    print(f"{time.strftime('%H:%M')} {stage}: {message}", flush=True)
+    print(f"{time.strftime('%H:%M')} {stage.name}: {message}", flush=True)
+
+
+class Record:
+    """What has run with one form and seed. A pass counts only on its own commit, unless kept."""
+
+    def __init__(self, checkout: Path, form: str, seed: int, keeps_passes: bool) -> None:
+        self.checkout = checkout
+        self.directory = checkout / DIRECTORY / nefia.__version__ / f"{form}-{seed}"
+        self._file = self.directory / "results.txt"
+        self._keeps_passes = keeps_passes
+
+    def add(self, result: Result) -> None:
+        results.append(self._file, result)
+
+    def runs_of(self, stage: Stage) -> list[Result]:
+        """Return the stage's runs, oldest first."""
+        own = [run for run in results.read(self._file) if run.stage == stage.name]
+        return [run for run in own[:-1] if run.outcome != STARTED] + own[-1:]
+
+    def outcome_of(self, stage: Stage, commit: str) -> str | None:
+        """Return the outcome of the stage's last run, or None if no run counts for this commit."""
+        runs = self.runs_of(stage)
+        if runs and (runs[-1].commit == commit or self._keeps_passes):
+            return runs[-1].outcome
+        return None
+
+    def resumed_outcome_of(self, stage: Stage, commit: str) -> str | None:
+        """As `outcome_of`. With edited files nothing resumes, since they may have changed again."""
+        if commit.endswith("+") and not self._keeps_passes:
+            return None
+        return self.outcome_of(stage, commit)
+
+    def failed_tests_of(self, stage: Stage) -> list[str]:
+        """Return the tests that have failed in any run, even if they have passed since."""
+        file = self.file_of(stage, ".failed")
+        return sorted(set(file.read_text().splitlines())) if file.exists() else []
+
+    def file_of(self, stage: Stage, suffix: str) -> Path:
+        return self.directory / f"{stage.name.replace('/', '-')}{suffix}"
 
 
 class Runner:
     """Runs stages in threads, and records their results, even if they are interrupted."""
 
-    def __init__(self, checkout: Path, seed: int) -> None:
-        self._checkout = checkout
-        self._seed = seed
+    def __init__(self, record: Record, minutes: float) -> None:
+        self._record = record
+        self._minutes = minutes
         self._interrupted = threading.Event()
-        self._installing = threading.Lock()  # apt refuses to run twice.
 
     def run(self, stages: Sequence[Stage], jobs: int) -> None:
         """Start the stages in order, up to `jobs` at a time unless one must be alone."""
@@ -63,42 +97,53 @@ class Runner:
     def _side_by_side(self, stages: Sequence[Stage], jobs: int) -> None:
         with ThreadPoolExecutor(jobs) as pool:
             try:
-                running = {pool.submit(self._run, stage, jobs) for stage in stages}
+                running = {pool.submit(self._run, stage) for stage in stages}
                 while running:
                     # Only this thread runs a signal's handler, and not every signal wakes it.
-                    ended, running = wait(running, POLL_SECONDS)
+                    ended, running = wait(running, commands.POLL_SECONDS)
                     for run in ended:
                         run.result()
             except BaseException:
                 self._interrupted.set()
                 raise
 
-    def _run(self, stage: Stage, jobs: int) -> None:
+    def _run(self, stage: Stage) -> None:
         if self._interrupted.is_set():
             return
-        commit = results.commit_of(self._checkout)
+        record = self._record
+        commit = results.commit_of(record.checkout)
+        command = stage.command
+        if command[0] == "pytest":
+            passed_tests = record.file_of(stage, ".passed")
+            if record.resumed_outcome_of(stage, commit) is None:
+                passed_tests.unlink(missing_ok=True)
+            command += (f"--resume={passed_tests}",)
+        record.add(Result(commit, stage.name, STARTED, "-"))
+        log = record.file_of(stage, f"-{time.strftime('%Y%m%dT%H%M%S')}.log")
+        report(stage, f"see {log.relative_to(record.checkout)}")
         began = time.monotonic()
-        outcome, reason = self._attempt(stage, jobs)
-        minutes = f"{(time.monotonic() - began) / 60:.1f}"
-        results.append(self._checkout / RESULTS, Result(commit, str(stage), outcome, minutes))
+        outcome, reason = commands.run(
+            command, record.checkout, log, self._minutes, self._interrupted
+        )
+        record.add(Result(commit, stage.name, outcome, f"{(time.monotonic() - began) / 60:.1f}"))
         report(stage, f"{outcome}. {reason}".strip())
 
-    def _attempt(self, stage: Stage, jobs: int) -> tuple[str, str]:
-        """Return the outcome, and its reason."""
-        with self._installing:
-            need = first_unmet(stage.needs)
-        if need:
-            return NOT_RUN, f"needs {need.name}"
-        log = DIRECTORY / f"{stage.name}-{time.strftime('%Y%m%dT%H%M%S')}.log"
-        report(stage, f"see {log}")
-        commands = stage.commands(self._seed)
-        minutes = LIMIT_MINUTES[stage.form] * jobs
-        return run_all(commands, self._checkout, self._checkout / log, minutes, self._interrupted)
+
+def pending(stages: Sequence[Stage], record: Record) -> list[Stage]:
+    """Return the stages that have yet to pass, in the order in which they run.
+
+    Stages that have failed come last, so that each of several short runs gets further.
+    """
+    commit = results.commit_of(record.checkout)
+    outcomes = {stage: record.resumed_outcome_of(stage, commit) for stage in stages}
+    unpassed = [stage for stage in stages if outcomes[stage] != PASSED]
+    return sorted(unpassed, key=lambda stage: (outcomes[stage] == FAILED, stage.alone))
 
 
 @contextmanager
 def locked(checkout: Path) -> Iterator[None]:
-    with (checkout / DIRECTORY.parent / "lock").open("w") as lock:
+    (checkout / DIRECTORY).mkdir(parents=True, exist_ok=True)
+    with (checkout / DIRECTORY / "lock").open("w") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -106,115 +151,87 @@ def locked(checkout: Path) -> Iterator[None]:
         yield
 
 
-def parse(arguments: Sequence[str] | None, stages: Sequence[Stage]) -> argparse.Namespace:
+def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="nox -s release --", description=__doc__, allow_abbrev=False
     )
-    parser.add_argument(
-        "names",
-        nargs="*",
-        metavar="STAGE",
-        help="or a group, or gate (the default), or long for all that the gate leaves out",
-    )
-    forms = parser.add_mutually_exclusive_group()
-    form = {"dest": "form", "action": "store_const"}
-    forms.add_argument("--short", const=SHORT, help="only a sample of each stage", **form)
-    forms.add_argument("--full", const=FULL, help="soaks of an hour, and more rounds", **form)
-    modes = parser.add_mutually_exclusive_group()
-    modes.add_argument("--table", action="store_true", help="only print the results so far")
-    modes.add_argument("--list", action="store_true", help="only print what each shows and runs")
-    modes.add_argument("--json", action="store_true", help="only print the stages' names, as JSON")
-    parser.add_argument(
-        "--jobs", type=int, default=DEFAULT_JOBS, metavar="N", help="stages at a time (%(default)s)"
-    )
-    parser.add_argument(
+    add = parser.add_argument
+    add("names", nargs="*", metavar="NAME", help="nodes, machines, a stage or its subject")
+    add("--keep", action="store_true", help="after a fix: keep the passes of earlier commits")
+    add("--form", choices=FORMS, default="short", help="how many rounds and seeds (%(default)s)")
+    add(
         "--seeds",
         default=nefia.__version__,
         metavar="TEXT",
         help="derive the seeds from this, such as a date, instead of nefia's version",
     )
-    # nox passes this before it installs anything. It does all but run the stages.
-    parser.add_argument("--preflight", action="store_true", help=argparse.SUPPRESS)
-    parser.set_defaults(form=NORMAL)
+    add("--jobs", type=int, default=DEFAULT_JOBS, metavar="N", help="at a time (%(default)s)")
+    modes = parser.add_mutually_exclusive_group()
+    modes.add_argument("--table", action="store_true", help="only print the results so far")
+    modes.add_argument("--list", action="store_true", help="only print each stage's command")
+    # nox passes this before it installs anything. It refuses bad options, and a second check.
+    add("--preflight", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_intermixed_args(arguments)
     if options.jobs < 1:
         parser.error("--jobs must be at least 1")
-    chosen = {}
-    for name in options.names or ["gate"]:
-        found = named(name, stages, options.form)
-        if not found:
-            parser.error(f"no such stage: {name}; there are {', '.join(s.name for s in stages)}")
-        chosen |= {str(stage): stage for stage in found}
-    options.stages = list(chosen.values())
     return options
 
 
-def subjects(stage: Stage) -> list[str]:
-    """Return the first line of the docstring of each module that the stage names."""
-    files: list[Path] = []
-    for program, *arguments in stage.commands():
-        module = ROOT / f"{program.replace('.', '/')}.py"
-        if module.is_file():
-            files.append(module)
-        for path in (ROOT / each for each in arguments if each.startswith("tests/trials/")):
-            files += sorted(path.glob("test_*.py")) if path.is_dir() else [path]
-    docstrings = (ast.get_docstring(ast.parse(each.read_text())) for each in dict.fromkeys(files))
-    return [each.splitlines()[0] for each in docstrings if each]
+def chosen(names: Sequence[str], stages: Sequence[Stage]) -> list[Stage]:
+    found: list[Stage] = []
+    for name in names:
+        if not named(name, stages):
+            sys.exit(f"There is no stage {name}. --list shows the stages.")
+        found += named(name, stages)
+    return list(dict.fromkeys(found))
 
 
-def describe(stage: Stage, seed: int) -> None:
-    needs = ", ".join(dict.fromkeys(need.name for need in stage.needs))
-    print(stage)
-    for subject in subjects(stage):
-        print(f"    # {subject}")
-    if needs:
-        print(f"    # It needs {needs}.")
-    for command in stage.commands(seed):
-        print(f"    {shlex.join(spelled_out(command, 'python'))}")
-
-
-def sum_up(stages: Sequence[Stage], runs: Sequence[Result]) -> int:
+def sum_up(stages: Sequence[Stage], record: Record) -> int:
     """Print the stages' runs, and return the exit status.
 
     A stage's last run counts. Its earlier runs are shown too, so that a repetition hides nothing.
     """
+    commit = results.commit_of(record.checkout)
     rows = []
-    unpassed = []
-    for name in map(str, stages):
-        own = [run for run in runs if run.stage == name] or [Result("-", name, NOT_RUN, "-")]
-        rows += own
-        if own[-1].outcome != PASSED:
-            unpassed.append(name)
+    for stage in stages:
+        rows += record.runs_of(stage) or [Result("-", stage.name, NOT_RUN, "-")]
+    passed = [stage for stage in stages if record.outcome_of(stage, commit) == PASSED]
     print(f"\n{results.table(rows)}\n")
-    print(f"{len(stages) - len(unpassed)} of {len(stages)} stages have passed.")
-    if unpassed:
-        print(f"To run the others: nox -s release -- {' '.join(unpassed)}")
-    return 1 if unpassed else 0
+    if failed := [test for stage in stages for test in record.failed_tests_of(stage)]:
+        print("These tests have failed at least once:", *failed, sep="\n    ", end="\n\n")
+    print(f"{len(passed)} of {len(stages)} stages have passed.")
+    if len(passed) == len(stages):
+        return 0
+    print("The same command runs the others. After a fix, add --keep.")
+    return 1
 
 
 def main(
-    arguments: Sequence[str] | None = None, stages: Sequence[Stage] = STAGES, checkout: Path = ROOT
+    arguments: Sequence[str] | None = None,
+    find_stages: Callable[[str, int], Sequence[Stage]] = all_stages,
+    checkout: Path = ROOT,
 ) -> int:
-    options = parse(arguments, stages)
+    options = parse(arguments)
     seed = first_seed(options.seeds)
-    if options.json:
-        print(json.dumps([str(stage) for stage in options.stages]))
-        return 0
+    stages = chosen(options.names or GATES, find_stages(options.form, seed))
+    record = Record(checkout, options.form, seed, options.keep)
     if options.list:
-        for stage in options.stages:
-            describe(stage, seed)
+        for stage in stages:
+            print(f"{stage.name} ({stage.gate})\n    python -m {shlex.join(stage.command)}")
         return 0
-    earlier = results.read(checkout / RESULTS)
     if options.table:
-        return sum_up(options.stages, earlier)
+        return sum_up(stages, record)
 
-    (checkout / DIRECTORY).mkdir(parents=True, exist_ok=True)
     began = time.monotonic()
     with locked(checkout):
         if options.preflight:
             return 0
-        Runner(checkout, seed).run(options.stages, options.jobs)
-    status = sum_up(options.stages, results.read(checkout / RESULTS)[len(earlier) :])
+        record.directory.mkdir(parents=True, exist_ok=True)
+        unpassed = pending(stages, record)
+        for gate in dict.fromkeys(stage.gate for stage in unpassed):
+            INSTALLERS[gate]()
+        Runner(record, LIMIT_MINUTES[options.form]).run(unpassed, options.jobs)
+    status = sum_up(stages, record)
     print(f"This run took {(time.monotonic() - began) / 60:.1f} minutes.")
     return status
 

@@ -1,386 +1,159 @@
-"""All stages. `selection.GATE` names those of a release, and `--list` says what each shows."""
+"""The stages of the two gates. They follow from the tests, so a new test needs no entry here.
 
-from tests.kernel.session import SESSION
-from tests.release_check.needs import (
-    AS_ROOT,
-    CONTAINERS,
-    FREEZER,
-    GUEST,
-    HISTORY,
-    IMAGES,
-    LEMONLDAP,
-    MICROMAMBA,
-    NETWORK,
-    NODE,
-    OIDC_PROVIDER,
-    SPIN,
-    SUITE,
-    Need,
-    debian,
-    library,
-)
-from tests.release_check.stage import Stage, shards
-from tests.releases import RELEASES
+Each file of `tests/trials/` and `tests/kernel/` is a stage. The three stages of `SUITE` share all
+other tests by what they need. The simulators, the fuzzer and the manual's site have a stage each.
+"""
 
-PLUGIN = "-p tests.release_check.plugin"
-PARALLEL = f"{PLUGIN} --quiet {{|-n 2 --dist worksteal}}"
-SIMULATED = "release and not realtime"
-SIDE_BY_SIDE = "release and realtime and not alone and not trial"
-THOROUGH = "--hypothesis-profile thorough --hypothesis-seed $SEED"
-SIMULATE = "tests.simulation.run --first $SEED --kind"
+import subprocess
+import sys
+import zlib
+from collections.abc import Iterator, Sequence
+from pathlib import Path
 
-EVERY_DEPENDENCY = (
-    "tests/base tests/cli tests/config tests/daemon tests/hub/commands tests/portal tests/releases "
-    "tests/services/reactor tests/state/test_codec.py tests/tls"
-)
-"""Between them these tests use every dependency."""
+from attrs import frozen
 
-PATRONI = "tests/end_to_end/test_patroni.py"
-PATRONI_TOOLS = (
-    debian("patroni"),
-    debian("etcd-server", "etcd"),
-    library("postgresql"),
-    library("python3-etcd"),
-)
+from tests import ROOT
+from tests.release_check.needs import environment
 
-TESTS = (
-    Stage("landing", [".ci/run"], NETWORK, alone=True),
-    Stage("tests-alone", [f"pytest {PLUGIN} --quiet -m alone"], NETWORK, alone=True),
-    *shards("tests-simulated", 2, f"pytest {PARALLEL} -m '{SIMULATED}' --shard $I/{{8|$N}}", SUITE),
-    *shards(
-        "tests",
-        3,
-        f"pytest {PARALLEL} -m '{SIDE_BY_SIDE}' --ignore {PATRONI} --shard $I/{{30|$N}}",
-        SUITE,
-    ),
-    Stage("tests-patroni", [f"pytest {PLUGIN} --quiet {PATRONI}"], NETWORK + PATRONI_TOOLS),
-    Stage(
-        "properties",
-        [f"pytest {PARALLEL} -m hypothesis {THOROUGH} {{--shard 1/20|}}"],
-    ),
-    Stage(
-        "newest",
-        [f"tests.release_check.newest_libraries {PARALLEL} {{tests/base|{EVERY_DEPENDENCY}}}"],
-        SUITE,
-    ),
-    *shards("mutants", 4, "tests.mutants.run --jobs 1 --shard $I/{200|$N}", NETWORK),
-    Stage("manual", ["tools.website"]),
-)
+NODES = "nodes"
+"""The gate of the tests that need nothing, or root."""
+MACHINES = "machines"
+"""The gate of the tests that need whole machines: Debian with systemd, containers or a kernel."""
+GATES = (NODES, MACHINES)
+FORMS = ("short", "normal", "full")
 
+TRIALS = "tests/trials"
+KERNEL = "tests/kernel"
+PLUGIN = ("-p", "tests.release_check.plugin")
 
-def trial(
-    name: str, tests: str, needs: tuple[Need, ...] = (), *, sample: str = "", alone: bool = False
-) -> Stage:
-    """Return a stage that runs tests in tests/trials/, or in its short form those named `sample`.
+SUITE = {
+    # Tests on real time mostly wait, so more of them run at once.
+    "realtime": ("realtime and not alone", 3),
+    "simulated": ("not realtime and not alone", 2),
+    "alone": ("alone", 0),
+}
+"""The markers that select each stage's tests, and its number of pytest's workers."""
 
-    `tests` are paths below that directory, followed by any options of pytest.
-    """
-    paths, dash, options = tests.partition(" -")
-    command = " ".join(["pytest", PLUGIN, *(f"tests/trials/{each}" for each in paths.split())])
-    command += f"{dash}{options} --verbose -s --form {{short|normal|full}} --seed $SEED"
-    if sample:
-        command += f" {{-k '{sample}'|}}"  # pytest follows only the last -k.
-    return Stage(name, [command], needs, alone)
+SEEDS = {
+    "availability": (10, (60, 200, 2000)),
+    "jobs": (40, (60, 200, 2000)),
+    "core": (60, (4, 300, 5000)),
+    "daemon": (30, (2, 60, 1000)),
+    "workers": (20, (2, 60, 1000)),
+    "kv": (30, (2, 60, 1000)),
+    "provisioning": (60, (1, 20, 300)),
+    "hostile": (10, (10, 500, 5000)),
+    "hostile-member": (10, (1, 30, 500)),
+    "hostile-clients": (10, (1, 30, 500)),
+}
+"""For each simulator, the simulated seconds of a seed, and the number of seeds in each form."""
+REPLAYED = ("core", "daemon", "jobs", "kv", "hostile-member", "hostile-clients")
+"""These simulators also show that a seed's run does not depend on Python's hash seed."""
+FUZZED_INPUTS = (10_000, 500_000, 6_000_000)
 
-
-def compose_trials(
-    name: str, modules: str, needs: tuple[Need, ...] = (), *, sample: str
-) -> tuple[Stage, Stage]:
-    """Return one stage with Debian 13's Compose, and one with the newest."""
-    tests = " ".join(f"compose/{each}.py" for each in modules.split())
-    needs = CONTAINERS + needs
-    return (
-        trial(f"{name}-debian", tests, needs, sample=sample),
-        trial(f"{name}-newest", f"{tests} --newest-compose", needs + MICROMAMBA, sample=sample),
-    )
-
-
-def scenarios(*names: str) -> str:
-    return " ".join(f"scenarios/test_{name}.py" for name in names)
-
-
-SIMULATIONS = (
-    Stage("oracle", [f"{SIMULATE} availability --seconds 10 --seeds {{60|200}}"]),
-    Stage("fuzz", ["tests.fuzz.run --seed $SEED --inputs {10000|500000|6000000}"]),
-    Stage("seeds-core", [f"{SIMULATE} core --seeds {{4|300|5000}} --hash-seeds {{1|20}}"]),
-    Stage(
-        "seeds-daemon",
-        [f"{SIMULATE} daemon --seconds 30 --seeds {{2|60|1000}} --hash-seeds {{1|10}}"],
-    ),
-    Stage(
-        "seeds-jobs", [f"{SIMULATE} jobs --seconds 40 --seeds {{60|200|2000}} --hash-seeds {{1|4}}"]
-    ),
-    Stage("seeds-workers", [f"{SIMULATE} workers --seconds 20 --seeds {{2|60|1000}}"]),
-    Stage("seeds-kv", [f"{SIMULATE} kv --seconds 30 --seeds {{2|60|1000}} --hash-seeds {{1|4}}"]),
-    Stage("seeds-provisioning", [f"{SIMULATE} provisioning --seeds {{1|20|300}}"]),
-    Stage(
-        "seeds-hostile",
-        [
-            f"{SIMULATE} hostile --seconds 10 --seeds {{10|500|5000}}",
-            f"{SIMULATE} hostile-member --seconds 10 --seeds {{1|30|500}} --hash-seeds {{1|4}}",
-            f"{SIMULATE} hostile-clients --seconds 10 --seeds {{1|30|500}} --hash-seeds {{1|4}}",
-        ],
-    ),
-    Stage("model", ["tests.model.run {late services:safety|}"], SPIN),
-)
-
-SSH = (debian("openssh-server", "sshd"), debian("openssh-client", "ssh"))
-BROWSER = (*NETWORK, debian("chromium"))
-DAEMONS = (
-    trial(
-        "upgrades-releases",
-        "test_upgrade.py test_upgrade_people.py",
-        NETWORK + HISTORY + LEMONLDAP,
-        sample=f"({RELEASES[-1]} and not replay) or people",
-    ),
-    trial("upgrades-busy", "test_upgrade_busy.py", NETWORK + HISTORY),
-    trial("failovers", "test_failovers.py", NETWORK),
-    trial("addresses", "test_virtual_ips.py", NETWORK),
-    trial("interruption", "test_running_job.py", NETWORK),
-    trial(
-        "workers",
-        "test_declared_workers.py",
-        (
-            *NETWORK,
-            debian("systemd", "systemctl"),
-            debian("dbus", "dbus-daemon"),
-            library("python3-celery"),
-        ),
-    ),
-    trial(
-        "signals",
-        "test_stop_rule.py",
-        (
-            debian("nodejs", "node"),
-            debian("npm"),
-            debian("golang-go", "go"),
-            debian("ruby"),
-            debian("gunicorn"),
-            library("python3-celery"),
-        ),
-    ),
-    trial("deployments-random", "deployments/test_random.py", NETWORK, sample="0"),
-    *(
-        trial(
-            f"deployments-{name}",
-            f"deployments/test_ci.py -k {name}",
-            (*NETWORK, NODE, debian("npm"), library("postgresql")),
-        )
-        for name in ("django", "express")
-    ),
-    trial("kv", "test_kv.py test_kv_slots.py", NETWORK + HISTORY),
-    trial("tunnels", "test_tunnel_peers.py", NETWORK),
-    trial(
-        "paths-broken",
-        "test_paths_broken.py",
-        (*NETWORK, debian("iptables"), debian("conntrack")),
-        sample="the_name_server_has_stopped",
-    ),
-    trial("paths-mixed", "test_paths_mixed.py", NETWORK),
-    trial(
-        "flows",
-        "test_connections.py -k conntrackd",
-        (*NETWORK, debian("conntrackd"), debian("conntrack")),
-    ),
-    trial("connections", "test_connections.py -k a_hub", NETWORK + SSH, sample="translated"),
-    trial("rest", "test_ssh_rest.py", NETWORK + SSH),
-    trial(
-        "browser",
-        "test_portal.py test_portal_help_desk.py test_portal_machines.py test_portal_passkeys.py "
-        "test_portal_handover.py",
-        BROWSER + SSH + OIDC_PROVIDER,
-    ),
-    trial("acme", "test_acme.py", (*NETWORK, debian("pebble")), sample="failovers"),
-    trial("leavers", "test_leavers.py test_lifetime.py", BROWSER + LEMONLDAP, sample="failover"),
-    trial("queue", "test_queue.py", (*NETWORK, debian("jq"))),
-    trial("sustained", "test_sustained.py", HISTORY),
-    trial("reactor", "test_reactor.py test_noisy_sender.py"),
-    trial(
-        "disks",
-        "test_disasters.py test_corruption.py",
-        NETWORK,
-        sample="disasters or corrupt_nodes",
-    ),
-    trial("memory", "test_memory.py -k '{huge or small|huge or tiny or churn or small|}'", NETWORK),
-    trial("disturbances", "test_disturbances.py", NETWORK + HISTORY),
-    trial("soak", "test_soak.py", NETWORK),
-)
-
-COMPANY = (*CONTAINERS, debian("pebble"), debian("curl"))
-PROXY = (debian("tinyproxy-bin", "tinyproxy"),)
-DOCKER = (*COMPANY, *HISTORY, debian("conntrack"), *SSH, *PROXY)
-DEBIAN = (
-    trial("install", "test_install.py", AS_ROOT),
-    trial("setup", "test_first_hub.py test_access_guide.py", COMPANY),
-    trial("ordinary-days", "test_ordinary_days.py", CONTAINERS),
-    trial("alerts-faults", "test_alerts.py -k 'not (proxy or nightly)'", COMPANY),
-    trial("alerts-delivery", "test_alerts.py -k 'proxy or nightly'", COMPANY + SSH + PROXY),
-    trial(
-        "containers",
-        "test_podman.py",
-        (*COMPANY, debian("podman"), debian("runc"), debian("iptables")),
-    ),
-    *(
-        trial(f"docker-{name}", f"test_docker.py -k {name.replace('-', '_')}", DOCKER)
-        for name in ("life", "wg-easy", "harm", "nightly")
-    ),
-    trial(
-        "docker-upgrade", "test_docker.py -k upgrade", DOCKER, sample=f"upgrade and {RELEASES[-1]}"
-    ),
-    trial("migration", "test_from_wg_easy.py", COMPANY),
-    *(
-        trial(f"installer-{name}", f"test_installer.py --debian {name}", COMPANY)
-        for name in ("bookworm", "trixie")
-    ),
-    *(
-        trial(
-            f"package-{name}",
-            f"test_carried_python.py test_shipped.py --debian {name}",
-            CONTAINERS + HISTORY,
-        )
-        for name in ("bookworm", "trixie")
-    ),
-    trial("package-settings", "test_upgrade_settings.py", CONTAINERS + HISTORY),
-    trial(
-        "units",
-        "units",
-        CONTAINERS + FREEZER,
-        sample="switchover or all_of_nefia or guard_stuck or without_gate",
-    ),
-    trial("confined-jobs", "test_confined_jobs.py", CONTAINERS),
-    trial("stops", "test_stops.py", CONTAINERS, sample="restart_of_nefia or after_a_cut"),
-    trial(
-        "databases",
-        "databases",
-        (*CONTAINERS, *FREEZER, *HISTORY, debian("rsync")),
-        sample="shared and (switchover or a_cut)",
-    ),
-    trial(
-        "programs",
-        "programs",
-        (*CONTAINERS, debian("curl")),
-        sample="the_example or burst or rq_shell",
-    ),
-    trial(
-        "django-trixie", "programs/test_django.py --debian trixie", (*CONTAINERS, debian("curl"))
-    ),
-    trial(
-        "data",
-        "data",
-        (*CONTAINERS, debian("rsync"), debian("sqlite3"), *MICROMAMBA),
-        sample="guide or switchover_loses",
-    ),
-    *compose_trials(
-        "compose-fence",
-        "test_failovers test_quadlet",
-        FREEZER,
-        sample="docker_frozen and (partition or killed) or without_the",
-    ),
-    *compose_trials(
-        "compose-life",
-        "test_life test_projects test_leftovers test_batches",
-        sample="first_push or deployment or local_data",
-    ),
-    *compose_trials(
-        "compose-care", "test_files test_care test_builds", sample="what_the_files_say"
-    ),
-    trial(
-        "machines-push",
-        scenarios("writer", "push", "files", "secrets"),
-        CONTAINERS,
-        sample="test_writer",
-    ),
-    trial(
-        "machines-members",
-        scenarios("backup", "addresses", "certificates", "clocks"),
-        (*CONTAINERS, debian("faketime")),
-        sample="test_backup",
-    ),
-    trial(
-        "machines-services", scenarios("services", "tunnel", "units"), CONTAINERS, sample="a_reload"
-    ),
-    trial("machines-patching", scenarios("patching"), CONTAINERS + SSH),
-    trial("firewalls", "test_firewalls.py", CONTAINERS, sample="ufw and not legacy"),
-    trial("guest", "test_good_guest.py", CONTAINERS + HISTORY, sample=RELEASES[-1]),
-    trial("dns", "test_dns.py", DOCKER, sample="installed"),
-    trial("fleet", "test_fleet.py", CONTAINERS),
-    trial("hosts", "test_fleet_faults.py", (*NETWORK, *SSH, debian("busybox"))),
-    trial("socket", "test_worker_socket.py", CONTAINERS),
-    trial("schedule", "test_scheduled_jobs.py", CONTAINERS),
-    trial("attempts", "test_attempts.py", CONTAINERS, sample="not docker"),
-    trial(
-        "arm64",
-        "test_arm64.py",
-        (
-            *IMAGES,
-            debian("qemu-user-static", "qemu-aarch64-static"),
-            debian("gcc-aarch64-linux-gnu", "aarch64-linux-gnu-gcc"),
-            library("libc6-dev-arm64-cross"),
-        ),
-    ),
-)
-
-ALONE = (
-    trial("placement", "test_eligibility.py test_pauses_in_turn.py", NETWORK, alone=True),
-    trial("narrow", "test_narrow_link.py", NETWORK, sample="all or upload", alone=True),
-    trial(
-        "overload", "test_overload.py", sample="many_requests or small_events or pings", alone=True
-    ),
-    trial("ruleset", "test_ruleset.py", NETWORK, sample="idle", alone=True),
-    Stage("speed", ["benchmarks.regression --rounds {1|9|21}"], NETWORK + HISTORY, alone=True),
-)
-"""They stand together, since the runner must let all others end before each such stage."""
-
-
-def kernel(name: str, tests: str, sample: str) -> Stage:
-    """Return a stage that runs `tests` in the guest, or in its short form those named `sample`."""
-    # pytest follows only the last -k.
-    command = f"tests.kernel {PLUGIN} {tests} {{-k {sample}|}}"
-    return Stage(f"kernel-{name}", [command], GUEST)
-
-
-def for_guest_in(directory: str) -> str:
-    return " ".join(path for path in SESSION if path.startswith(directory))
-
-
-def end_to_end(*names: str) -> str:
-    return " ".join(f"tests/end_to_end/test_{name}.py" for name in names)
-
-
-HUBS = "tests/kernel/test_stock_kernel.py"
-LAST_DEVICE = "tests/lab/test_last_device.py"
-UNDER_LOAD = "deletes or thousand or outlasts"
-"""Its tests with many peers or a large ruleset."""
-CONNECTIONS = end_to_end("open_connections")
-SURVIVAL = "survive or outlast"
-CLIENTS = "client or gateway"
-ONLY_ON_THE_HOST = "amid_applies"
-"""It never lets the processor rest, which takes an emulator too long. The stage `tests` runs it."""
-ACCESS = end_to_end("access", "flows")
-COPIES = f"not ({SURVIVAL} or {CLIENTS})"
-KERNEL = (
-    kernel("guard", for_guest_in("tests/guard/"), sample="kernel_lease"),
-    kernel("tables", for_guest_in("tests/hub/"), sample="inherited_entries"),
-    kernel("system", f"tests/kernel --ignore {HUBS}", sample="module"),
-    kernel("host", end_to_end("networkd", "like_wg_quick", "protection"), sample="networkd"),
-    kernel("access", f"{ACCESS} -k 'not {ONLY_ON_THE_HOST}'", sample="flows"),
-    kernel("gateway", end_to_end("gateway", "tunnel_test"), sample="test_gateway"),
-    kernel("hubs", f"{HUBS} -k 'not ({UNDER_LOAD})'", sample="apparmor"),
-    kernel("load", f"{HUBS} -k '{UNDER_LOAD}'", sample="deletes"),
-    kernel("survival", f"{CONNECTIONS} -k '{SURVIVAL}'", sample="outlast"),
-    kernel("clients", f"{CONNECTIONS} -k '{CLIENTS}'", sample="clamps"),
-    kernel("copies", f"{CONNECTIONS} -k '{COPIES}'", sample="inherited"),
-    kernel("lost-packets", f"{LAST_DEVICE} -k TestOffice", sample="confirmation"),
-    kernel("roll-call", f"{LAST_DEVICE} -k 'not TestOffice'", sample="provider"),
-)
-"""The guest's tests, divided so that each part keeps the time limit on a slow CPU."""
-
-BOOT_TESTS = (
-    "tests/kernel/test_module.py",
+ALSO_IN_THE_GUEST = (
     "tests/guard/test_kernel_lease.py",
-    f"{CONNECTIONS}::test_translated_connections_survive_a_switchover_after_nat_is_turned_off",
+    "tests/end_to_end/test_open_connections.py"
+    "::test_translated_connections_survive_a_switchover_after_nat_is_turned_off",
 )
-BOOT = Stage("boot", [f"tests.kernel {PLUGIN} {' '.join(BOOT_TESTS)}"], GUEST)
-"""The gate's sample of `KERNEL`, in one boot of the guest."""
+"""Tests of `SUITE` that Debian's kernel repeats. `python -m tests.kernel` repeats many more."""
 
-STAGES = (*SIMULATIONS, *DAEMONS, *DEBIAN, BOOT, *KERNEL, *ALONE, *TESTS)
+
+@frozen
+class Stage:
+    name: str
+    gate: str
+    command: tuple[str, ...]
+    """A module for `python -m`, and its arguments."""
+    alone: bool = False
+    """No other stage may run beside it, since it needs the cores or disturbs the whole machine."""
+
+
+def all_stages(form: str, seed: int) -> list[Stage]:
+    """Return the stages. The longest come first, so that no core is idle at the end."""
+    return [
+        *_suite(seed),
+        *_guests(),
+        *_trials(form, seed),
+        *_simulations(form, seed),
+        Stage("manual", NODES, ("tools.website",)),
+    ]
+
+
+def named(name: str, stages: Sequence[Stage]) -> list[Stage]:
+    """Return the stages of a gate, or those of a subject.
+
+    `units` stands for `units/fencing` and its neighbours, and `portal` also for `portal_passkeys`.
+    """
+    return [
+        stage
+        for stage in stages
+        if name in (stage.gate, stage.name) or stage.name.startswith((f"{name}/", f"{name}_"))
+    ]
+
+
+def _suite(seed: int) -> Iterator[Stage]:
+    for name, (markers, workers) in SUITE.items():
+        command = (
+            *("pytest", *PLUGIN, "-m", markers, f"--ignore={TRIALS}", f"--ignore={KERNEL}"),
+            *("--quiet", f"--numprocesses={workers}", "--dist=worksteal"),
+            *("--hypothesis-profile=thorough", f"--hypothesis-seed={seed}"),
+        )
+        yield Stage(name, NODES, command, alone=name == "alone")
+
+
+def _guests() -> Iterator[Stage]:
+    for file in _files_in(KERNEL):
+        yield Stage(_name_of(file, "tests"), MACHINES, ("tests.kernel", *PLUGIN, file))
+    yield Stage("kernel/sample", MACHINES, ("tests.kernel", *PLUGIN, *ALSO_IN_THE_GUEST))
+
+
+def _trials(form: str, seed: int) -> Iterator[Stage]:
+    on_machines = _trials_marked("machines")
+    alone = _trials_marked("alone")
+    for file in _files_in(TRIALS):
+        command = ("pytest", *PLUGIN, file, "--verbose", "-s", f"--form={form}", f"--seed={seed}")
+        name = _name_of(file, TRIALS)
+        if file in on_machines:
+            yield Stage(name, MACHINES, (*command, *_platform_of(file, seed)), file in alone)
+        else:
+            yield Stage(name, NODES, command, file in alone)
+
+
+def _platform_of(file: str, seed: int) -> tuple[str, ...]:
+    """The older and the newer platform share the files, and the seed decides how."""
+    if (zlib.crc32(file.encode()) + seed) % 2:
+        return ("--debian=trixie", "--newest-compose")
+    return ("--debian=bookworm",)
+
+
+def _simulations(form: str, seed: int) -> Iterator[Stage]:
+    size = FORMS.index(form)
+    for kind, (seconds, counts) in SEEDS.items():
+        replayed = (1, 4, 20)[size] if kind in REPLAYED else 0
+        command = (
+            *("tests.simulation.run", f"--kind={kind}", f"--seconds={seconds}"),
+            *(f"--first={seed}", f"--seeds={counts[size]}", f"--hash-seeds={replayed}"),
+        )
+        yield Stage(f"seeds/{kind}", NODES, command)
+    fuzz = ("tests.fuzz.run", f"--seed={seed}", f"--inputs={FUZZED_INPUTS[size]}")
+    yield Stage("fuzz", NODES, fuzz)
+
+
+def _files_in(directory: str) -> list[str]:
+    return sorted(str(path.relative_to(ROOT)) for path in (ROOT / directory).rglob("test_*.py"))
+
+
+def _name_of(file: str, directory: str) -> str:
+    """`tests/trials/units/test_fencing.py` is `units/fencing`."""
+    path = Path(file).relative_to(directory)
+    return str(path.with_name(path.stem.removeprefix("test_")))
+
+
+def _trials_marked(marker: str) -> set[str]:
+    """Return the files that have such a test. Only pytest knows what a test's fixtures imply."""
+    argv = (sys.executable, "-m", "pytest", "--collect-only", "--quiet", "-m", marker, TRIALS)
+    listed = subprocess.run(argv, cwd=ROOT, env=environment(), capture_output=True, text=True)
+    if listed.returncode:
+        sys.exit(f"pytest cannot list the trials:\n{listed.stdout}{listed.stderr}")
+    return {line.partition("::")[0] for line in listed.stdout.splitlines() if "::" in line}

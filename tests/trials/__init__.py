@@ -1,1 +1,1 @@
-"""Long tests on real daemons. Each belongs to a stage of `nox -s release`."""
+"""Long tests on real daemons. Each file is a stage of `nox -s release`."""

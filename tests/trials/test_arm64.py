@@ -8,6 +8,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from nefia.base import linux, privileges, protection, streams
 from nefia.config.files import view
 from nefia.linux import netlink, syscalls, wireguard
@@ -19,6 +21,8 @@ from tests.trials.foreign_python import assert_tests_pass
 from tools import conda_python
 from tools.debian_package import PREFIX
 from tools.debian_system import system
+
+pytestmark = pytest.mark.machines
 
 GLIBC_MINOR = 36
 """That of Debian 12."""

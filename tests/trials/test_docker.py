@@ -40,7 +40,7 @@ from tests.trials.containers import (
 from tests.trials.docker_hub import OTHER_IMAGE, Image, built, load, reboot, start_on_busy_hosts
 from tests.trials.host_record import Phase
 
-pytestmark = needs("mmdebstrap", "pebble", "curl")
+pytestmark = [pytest.mark.machines, needs("mmdebstrap", "pebble", "curl")]
 
 HARMFUL_RELEASE = "7d08af8"
 """It deletes a machine's own wg0, and ends Docker's firewall."""

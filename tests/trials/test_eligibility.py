@@ -6,7 +6,7 @@ from tests.end_to_end import eligibility
 from tests.end_to_end.eligibility import PREFERRED, WITNESS, Scene
 from tests.lab.hosts import TOOLS, needs
 
-pytestmark = needs(*TOOLS, "curl")
+pytestmark = [needs(*TOOLS, "curl"), pytest.mark.alone]
 
 
 @pytest.fixture
@@ -59,7 +59,5 @@ def test_a_drained_node_runs_nothing_through_kills_of_the_others(workdir, sized)
 
 
 def test_a_flapping_interface_of_the_preferred_node_causes_few_moves(workdir, sized):
-    if not sized(False, False, True):
-        pytest.skip("it takes ten minutes, and needs --form full")
     with Scene(workdir, PREFERRED, {}, {}) as scene:
-        assert eligibility.flap(scene) <= 6
+        assert eligibility.flap(scene, times=sized(8, 36)) <= 6

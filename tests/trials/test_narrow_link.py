@@ -20,7 +20,7 @@ from tests.lab.services import command
 from tests.lab.site import Site
 from tests.waiting import at_leisure
 
-pytestmark = [needs(*TOOLS, "tc"), pytest.mark.executes]
+pytestmark = [needs(*TOOLS, "tc"), pytest.mark.executes, pytest.mark.alone]
 
 QUEUE = "tbf rate 5mbit burst 4kb latency 500ms"
 TASK_BYTES = 225_000

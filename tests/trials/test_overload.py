@@ -25,7 +25,7 @@ from tests.lab.raw_calls import call
 from tests.processes import free_ports
 from tests.trials.overload import FLOOD_SECONDS, Target, all_at_once, flood, line, withstood
 
-pytestmark = pytest.mark.executes
+pytestmark = [pytest.mark.executes, pytest.mark.alone]
 
 LARGE = "x" * 250_000
 LABELS = {str(number): "x" * 1000 for number in range(64)}

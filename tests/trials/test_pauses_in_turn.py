@@ -14,7 +14,7 @@ from tests.lab.services import virtual_ip
 from tests.lab.site import Site
 from tests.waiting import until
 
-pytestmark = needs_hosts
+pytestmark = [needs_hosts, pytest.mark.alone]
 
 PAUSES_OF_EACH = 10
 PAUSE_SECONDS = 0.6

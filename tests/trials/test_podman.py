@@ -25,7 +25,10 @@ from tests.trials.containers import (
 )
 from tests.trials.podman_hub import EVENTS, is_healthy, podman_hub
 
-pytestmark = needs("mmdebstrap", "podman", "runc", "iptables", "pebble", "curl")
+pytestmark = [
+    pytest.mark.machines,
+    needs("mmdebstrap", "podman", "runc", "iptables", "pebble", "curl"),
+]
 
 MORE_SERVICES = """
   - name: job

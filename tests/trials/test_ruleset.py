@@ -8,7 +8,7 @@ from tests.lab.machines.namespace import namespaces
 from tests.lab.network import DUAL_STACK
 from tests.lab.site import Site
 
-pytestmark = needs_vpn
+pytestmark = [needs_vpn, pytest.mark.alone]
 
 
 @pytest.fixture

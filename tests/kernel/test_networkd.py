@@ -1,4 +1,4 @@
-"""Virtual IPs on an interface that systemd-networkd manages. Only in the guest of tests/kernel."""
+"""Virtual IPs on an interface that systemd-networkd manages."""
 
 import json
 import socket
@@ -10,14 +10,12 @@ import pytest
 
 from nefia.linux.netlink import DUMP, attribute, message, packed
 from tests.end_to_end.dual_stack import BOTH_IPS, SERVICE
+from tests.kernel.unit_machine import needs_guest
 from tests.lab.cluster import new_cluster
 from tests.lab.network import VIRTUAL_IP
-from tests.waiting import IN_GUEST, until
+from tests.waiting import until
 
-pytestmark = [
-    pytest.mark.skipif(not IN_GUEST, reason="needs a systemd-networkd of its own"),
-    pytest.mark.realtime,
-]
+pytestmark = [needs_guest, pytest.mark.realtime]
 
 GET_ADDRESS, CACHE_INFO = 22, struct.pack("=HH", 20, 6)
 FILE = Path("/run/systemd/network/10-lan7.network")
