@@ -44,6 +44,7 @@ os.environ["PATH"] = trusted.search_path(os.environ["PATH"])
 
 @pytest.hookimpl(tryfirst=True)  # before -m selects
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    tiers.mark_later_cases(items)
     for item in items:
         own = {marker.name for marker in item.iter_markers()}
         for name in tiers.implied_markers(own):

@@ -17,6 +17,8 @@ from nefia.guard.kinds import factory as guard_kinds
 from nefia.services import kinds as daemon_kinds
 from tests.source_modules import MODULES, tree_of, within
 
+pytestmark = pytest.mark.slow
+
 DECLARATIONS = (
     "nefia.config.schema.services",
     "nefia.config.kinds",

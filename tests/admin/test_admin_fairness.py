@@ -19,6 +19,8 @@ from nefia.api.queue import MAX_PAGE_QUEUES
 from tests.admin.perfect_node import Node, ask
 from tests.rounds import Rounds, counted_rounds
 
+pytestmark = pytest.mark.slow
+
 MANY = 40
 STATUS = b'{"action":"status"}\n'
 

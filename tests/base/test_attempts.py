@@ -16,6 +16,8 @@ from nefia.base.resident_keepers import ResidentKeepers
 from tests.ordinary_scripts import DETACHED, IN_GROUP, SCRIPTS
 from tests.waiting import until
 
+pytestmark = pytest.mark.slow
+
 WORK = """#!/bin/sh
 trap '' TERM
 exec 9>"$0.lock"

@@ -2,8 +2,12 @@ import shutil
 import subprocess
 import sys
 
+import pytest
+
 from nefia.base.build import build_id
 from tests import ROOT
+
+pytestmark = pytest.mark.slow
 
 
 def test_the_build_id_follows_the_source_and_not_its_place(tmp_path):

@@ -68,6 +68,7 @@ def test_a_mistake_is_named_by_its_line_alone(line, said):
     assert "hunter" not in str(raised.value)
 
 
+@pytest.mark.release
 @given(st.text(st.characters(codec="utf-8", exclude_characters="\0\r'")))
 def test_what_a_shell_has_quoted_comes_back(value):
     assert parse_env_file(f"NAME={shlex.quote(value)}\n".encode()) == {"NAME": value}

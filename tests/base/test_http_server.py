@@ -145,6 +145,7 @@ async def crowd(nursery):
         yield made, address[1], send
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("data", "senders"),
     [(UNFINISHED, "2233"), (UNFINISHED, "2345"), (UNREAD, "2345"), (BUSY, "2233")],
@@ -158,6 +159,7 @@ async def test_held_connections_lock_nobody_out(crowd, data, senders):
     assert made.overloaded_at > -math.inf
 
 
+@pytest.mark.release
 async def test_a_flood_displaces_itself_and_no_slow_visitor(crowd):
     _, _, send = crowd
     visitor = await send(1, UNFINISHED)
@@ -167,6 +169,7 @@ async def test_a_flood_displaces_itself_and_no_slow_visitor(crowd):
     assert b" 200 " in await trio.to_thread.run_sync(visitor.recv, 100)
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(("senders", "is_overload"), [("11", False), ("2345", True)])
 async def test_requests_within_a_fair_share_are_not_ended(crowd, senders, is_overload):
     made, port, send = crowd
@@ -176,6 +179,7 @@ async def test_requests_within_a_fair_share_are_not_ended(crowd, senders, is_ove
     assert (made.overloaded_at > -math.inf) == is_overload
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("sent", [0, len(UNFINISHED)], ids=["a new connection", "a form"])
 async def test_a_flood_of_whole_requests_displaces_no_slow_visitor(crowd, monkeypatch, sent):
     made, _, send = crowd

@@ -53,6 +53,7 @@ def test_output(value: str, printed: str, shown: str) -> None:
     assert mask_of(value).output(printed) == shown
 
 
+@pytest.mark.landing(first=4)
 @pytest.mark.parametrize("value", VALUES, ids=range(len(VALUES)))
 def test_the_start_of_a_long_output_is_cut_off(value: str) -> None:
     mask = mask_of(value)

@@ -205,6 +205,7 @@ def levels_and_number(value: object) -> tuple[int, int]:
     return 1 + max((levels for levels, _ in inner), default=0), 1 + sum(each for _, each in inner)
 
 
+@pytest.mark.release
 @given(JSON_VALUES, st.booleans(), st.sampled_from([None, 1]))
 def test_arrays_and_objects_are_counted_whatever_strings_hold(
     value: object, ascii_only: bool, indent: int | None

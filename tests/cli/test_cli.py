@@ -364,6 +364,7 @@ class TestWithoutDaemon:
     def test_completion(self, shell: str) -> None:
         assert "_NEFIA_COMPLETE" in run("completion", shell).stdout
 
+    @pytest.mark.release
     def test_every_command_has_help(self) -> None:
         def visit(*path: str) -> None:
             result = run(*path, "--help")
@@ -391,6 +392,7 @@ def process(tmp_path: Path, *args: str, **options: Any) -> subprocess.Popen[str]
 
 
 class TestProcess:
+    @pytest.mark.release
     def test_ctrl_c_exits_with_130_and_the_request_id(self, tmp_path: Path) -> None:
         with FakeDaemon(tmp_path, queue_cancel=None) as daemon:
             child = process(tmp_path, "queue", "cancel", "7")
@@ -402,11 +404,13 @@ class TestProcess:
         assert f"--request-id {daemon.requests[0].request_id}" in stderr
         assert "Traceback" not in stderr
 
+    @pytest.mark.release
     def test_in_one_pipe_a_note_follows_what_was_printed(self) -> None:
         code = "from nefia.cli.output import *; line('done'); note('next')"
         said = subprocess.check_output([sys.executable, "-Ec", code], stderr=subprocess.STDOUT)
         assert said == b"done\nnext\n"
 
+    @pytest.mark.release
     def test_a_closed_pipe_is_no_error(self, tmp_path: Path) -> None:
         many = {"tasks": [TASK] * 2000, "cursor": None}
         with FakeDaemon(tmp_path, queue_list=many):

@@ -94,6 +94,7 @@ def test_nefia_yaml_comes_back_private(machine: Machine) -> None:
     assert (machine.etc / "nefia.yaml").stat().st_mode & 0o777 == 0o600
 
 
+@pytest.mark.release
 def test_with_a_passphrase(machine: Machine, tmp_path: Path) -> None:
     secret = tmp_path / "passphrase"
     secret.write_bytes("\N{ZERO WIDTH NO-BREAK SPACE}naïve words \r\n".encode())
@@ -383,6 +384,7 @@ def test_an_old_snapshot_replaces_no_backup(machine: Machine) -> None:
     assert machine.file.read_bytes() != first
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("answers", "cause"),
     [

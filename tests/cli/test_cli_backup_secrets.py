@@ -93,6 +93,7 @@ def test_a_backup_with_a_garbled_passphrase_still_opens(machine: Machine, quick:
         assert (opened.exit_code, "garbled passphrase" in opened.stderr) == (0, True)
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(("made", "given"), [("NFC", "NFD"), ("NFD", "NFC")])
 def test_an_accent_may_be_a_character_of_its_own(
     machine: Machine, quick: None, made: str, given: str
@@ -103,6 +104,7 @@ def test_an_accent_may_be_a_character_of_its_own(
     assert "does not open" in opening(machine, b"grune Wiese").stderr
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("content", "cause"),
     [
@@ -120,6 +122,7 @@ def test_an_odd_passphrase_works_with_a_warning(
     assert (opened.exit_code, cause in opened.stderr) == (0, True)
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("heading", ["# for the backup", "----------"])
 def test_a_heading_is_no_passphrase(machine: Machine, heading: str) -> None:
     refused = machine.back_up(*option(machine, f"{heading}\ntwo words\n".encode()))
@@ -173,6 +176,7 @@ def test_no_failed_write_is_overlooked(failing: int) -> None:
 # Recipients and identities.
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     "form",
     [

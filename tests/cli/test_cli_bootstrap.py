@@ -14,6 +14,8 @@ from nefia.tls.keystore import CA, CA_KEY, CERT, KEY, MODES, OPERATOR_KEY, OPERA
 from tests.cli.fake_daemon import run
 from tests.processes import free_ports
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def setup(tmp_path: Path) -> Setup:
@@ -54,6 +56,7 @@ def test_the_first_node_gets_a_ca_and_a_certificate(setup: Setup, tmp_path: Path
     assert "enabled: true  # mine" in (tmp_path / "nefia.yaml").read_text()
 
 
+@pytest.mark.release
 def test_a_ca_whose_key_others_may_know_is_refused(setup: Setup, tmp_path: Path) -> None:
     certify(tmp_path, "node-1")
     (tmp_path / CA_KEY).chmod(0o644)
@@ -65,6 +68,7 @@ def test_a_ca_whose_key_others_may_know_is_refused(setup: Setup, tmp_path: Path)
     initialize_with_tls(setup, force=False)
 
 
+@pytest.mark.release
 def test_a_second_time_changes_nothing(setup: Setup, tmp_path: Path) -> None:
     initialize_with_tls(setup, force=False)
     before = contents(tmp_path)
@@ -117,6 +121,7 @@ def test_if_needed_does_not_pass_off_a_plain_cluster_as_one_with_tls(setup, tmp_
     assert contents(tmp_path) == before
 
 
+@pytest.mark.release
 def test_a_plain_cluster_is_told_how_to_get_tls(setup):
     init(setup)
     refused = init(setup, "--tls")
@@ -124,6 +129,7 @@ def test_a_plain_cluster_is_told_how_to_get_tls(setup):
     assert "nefia cert issue" in refused.output
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("first", "second"),
     [((), ()), ((), ("--force",)), (("--tls",), ()), (("--tls",), ("--tls", "--force"))],
@@ -135,6 +141,7 @@ def test_if_needed_succeeds_if_all_that_is_asked_for_is_in_force(setup, first, s
     assert json.loads(again.stdout)["changed"] is False
 
 
+@pytest.mark.release
 def test_if_needed_does_not_pass_a_node_whose_certificate_is_missing(setup, tmp_path):
     init(setup, "--tls")
     (tmp_path / CERT).unlink()
@@ -144,6 +151,7 @@ def test_if_needed_does_not_pass_a_node_whose_certificate_is_missing(setup, tmp_
     assert f"{tmp_path / CERT} is not a file" in refused.stderr
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(("options", "step"), [((), "add-peer --id"), (("--tls",), "invite ID")])
 def test_the_next_step_is_named(setup, options, step):
     assert f"nefia cluster {step}" in init(setup, *options).stderr

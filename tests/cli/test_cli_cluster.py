@@ -126,6 +126,7 @@ def test_a_transfer_tells_of_the_jobs_that_a_failure_has_interrupted(tmp_path):
     assert "queue list" not in result.stderr, "the worker may be another queue's"
 
 
+@pytest.mark.release
 def test_a_transfer_waits_for_as_long_as_the_services_may_need_to_stop(tmp_path, monkeypatch):
     def transfer_after_a_job(request):
         time.sleep(0.3)
@@ -138,6 +139,7 @@ def test_a_transfer_waits_for_as_long_as_the_services_may_need_to_stop(tmp_path,
     assert (result.exit_code, result.stderr) == (0, "The services may take up to 10m to stop.\n")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("level", "leader", "looks"), [(11, "node-1", 3), (11, "node-2", 1), (12, "node-1", 0)]
 )
@@ -183,6 +185,7 @@ def stopped(tmp_path: Path) -> tuple[str, ...]:
 LOST = ("--lost", "node-2", "--lost", "node-3")
 
 
+@pytest.mark.release
 def test_recover_plans_and_recovers(stopped: tuple[str, ...]) -> None:
     planned = run(*stopped, "cluster", "recover", *LOST, "--plan")
     assert planned.exit_code == 0, planned.stderr
@@ -205,6 +208,7 @@ def test_recover_plans_and_recovers(stopped: tuple[str, ...]) -> None:
     assert "node-2: there is no such voter; the voters are node-1" in again.stderr
 
 
+@pytest.mark.release
 def test_recover_names_the_missing_nodes(stopped: tuple[str, ...]) -> None:
     refused = run(*stopped, "cluster", "recover", "--lost", "node-2")
     assert refused.exit_code == 5
@@ -216,6 +220,7 @@ def test_recover_names_the_missing_nodes(stopped: tuple[str, ...]) -> None:
     assert "the voter node-2 is listed neither" in nobody.stderr
 
 
+@pytest.mark.release
 def test_recover_exports(stopped: tuple[str, ...], tmp_path: Path) -> None:
     shown = run(*stopped, "cluster", "recover", "--export", "-")
     assert json.loads(shown.stdout)["last_index"] == 2
@@ -228,6 +233,7 @@ def test_recover_exports(stopped: tuple[str, ...], tmp_path: Path) -> None:
     assert both.exit_code == 2
 
 
+@pytest.mark.release
 def test_recover_follows(stopped: tuple[str, ...]) -> None:
     assert run(*stopped, "cluster", "recover", "--follow", "nonsense").exit_code == 2
     assert run(*stopped, "cluster", "recover", "--follow", "l1:3:1").exit_code == 5

@@ -128,6 +128,7 @@ def test_a_list_waits_out_an_election(tmp_path, form):
         assert "1042" in run("kv", "list", "-o", form).stdout
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "command",
     [
@@ -232,6 +233,7 @@ class TestInAService:
         monkeypatch.setenv("NEFIA_OWN_WORKER_SOCKET", str(own / "workers.sock"))
         assert kv_client.socket_of_service(os.environ) == own / "workers.sock"
 
+    @pytest.mark.release
     @pytest.mark.slow
     def test_get_imports_only_what_it_needs(self, own):
         program = (

@@ -27,6 +27,7 @@ def test_a_reload_that_does_nothing_fails(tmp_path, output):
     assert "nefia service restart web" in result.stderr
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("command", "state"), [("start", "running"), ("stop", "stopped")])
 def test_a_command_outwaits_the_leaders_wait_for_a_service(tmp_path, monkeypatch, command, state):
     def answer_after_loading(request):
@@ -38,6 +39,7 @@ def test_a_command_outwaits_the_leaders_wait_for_a_service(tmp_path, monkeypatch
         assert run("service", command, "db").exit_code == 0
 
 
+@pytest.mark.landing(first=2)
 @pytest.mark.parametrize("first", ["stopped", "waiting"])
 @pytest.mark.parametrize("last", ["running", "waiting"])
 @pytest.mark.parametrize("form", ["table", "json"])

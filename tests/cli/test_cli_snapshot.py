@@ -40,6 +40,8 @@ from tests import ROOT
 from tests.cli.fake_daemon import FakeDaemon, ask, follower, losing, run
 from tests.storage.sample_snapshots import described, state
 
+pytestmark = pytest.mark.slow
+
 INDEX = 40
 TASKS = 1_200
 PEER = TunnelPeer("wg0", "laptop", "A" * 43 + "=", ("10.77.0.2/32",))
@@ -362,6 +364,7 @@ class TestRestoring:
         assert "nothing was changed" in result.stdout
         assert actions == ["status"]
 
+    @pytest.mark.landing(first=1)
     @pytest.mark.parametrize("stdin", ["", "y\n"])
     def test_a_script_needs_yes(
         self, tmp_path: Path, directory: SnapshotDirectory, stdin: str
@@ -388,6 +391,7 @@ class TestRestoring:
         assert self.restore(tmp_path, Cluster(), "cluster-a", stdin="y\n")[0].exit_code == 0
         assert self.restore(tmp_path, Cluster(), "cluster-a", "--yes")[0].exit_code == 0
 
+    @pytest.mark.landing(first=1)
     @pytest.mark.parametrize(
         ("cluster_id", "saved", "present", "options", "after"),
         [

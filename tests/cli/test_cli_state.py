@@ -293,6 +293,7 @@ class TestQueue:
         assert result.exit_code == 2
         assert "either a PAYLOAD or a --batch" in result.stderr
 
+    @pytest.mark.release
     def test_a_list_as_json_is_complete(self, tmp_path: Path) -> None:
         """The output is one valid object for any number of pages, with one record on each line."""
 

@@ -81,6 +81,7 @@ def test_each_name_has_a_description_and_is_read_without_the_leader(
         assert (request.params.state, request.raw["consistency"]) == ("leased", "local")
 
 
+@pytest.mark.release
 def test_a_tilde_is_the_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     words = ("--state-dir", "~/", "service", "restart", "h")

@@ -12,7 +12,7 @@ from nefia.config.push.bundle import Bundle, pack
 from tests.config.pushed_files import as_root, with_namespaces
 from tests.config.pushed_files import open_directory as open_directory
 
-pytestmark = [as_root, with_namespaces]
+pytestmark = [pytest.mark.slow, as_root, with_namespaces]
 SCRIPT = "#!/bin/sh\nexec sleep {}\n"
 
 

@@ -14,6 +14,8 @@ from nefia.config.validation.former_stops import check_stops
 from tests.cli.fake_daemon import FakeDaemon, run
 from tests.config.projects import node
 
+pytestmark = pytest.mark.slow
+
 REDIS = {"name": "redis", "kind": "systemd", "unit": "redis-server"}
 DATA = {"data": ["/var/lib/redis"]}
 

@@ -12,6 +12,8 @@ from nefia.cli.root import root
 from tests import ROOT
 from tests.source_modules import tree_of
 
+pytestmark = pytest.mark.slow
+
 OPTION = re.compile(r"(?<![\w-])--[a-z][a-z0-9-]*[a-z0-9](?![\w{-])")
 COMMAND = re.compile(r"(?<![\w/.-])nefia((?: [^\s;]+)+)")
 OF_OTHER_PROGRAMS = re.compile("age --decrypt|firewall-cmd --reload|pipx install --force")

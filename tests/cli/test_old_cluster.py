@@ -74,6 +74,7 @@ def test_at_the_new_level_only_the_leader_judges(tmp_path):
     assert [each.action for each in daemon.requests] == ["status", "remove_peer"]
 
 
+@pytest.mark.release
 async def test_an_agent_has_to_accept_the_loss_too(tmp_path):
     setup = Setup()
     setup.socket = tmp_path / "admin.sock"

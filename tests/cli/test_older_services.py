@@ -17,6 +17,8 @@ from tests.cli.fake_daemon import FakeDaemon, run
 from tests.config.old_node import CLOCK, DECLARED
 from tests.config.old_node import node as node
 
+pytestmark = pytest.mark.slow
+
 SHOP = DECLARED | {"name": "shop", "run": ["sh", "-c", "docker run --rm shop"]}
 RECORD = '{"clock": ["e737bc509d50ae09"], "shop": ["*"]}'
 """As 0.10.0 writes it."""
@@ -133,6 +135,7 @@ def add_service(machine, service):  # noqa: F811 - a fixture
         file.write(f"  - {json.dumps(service)}\n")
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("record", [None, {"clock": ["*"]}])
 def test_a_restore_of_an_older_command_names_its_key(machine, monkeypatch, record):  # noqa: F811
     """The backup is that of 0.9.0, which has no record, or that of 0.10.0."""

@@ -88,6 +88,7 @@ def any_value(rng: random.Random, depth: int = 3) -> object:
     return {any_text(rng): any_value(rng, depth - 1) for _ in size}
 
 
+@pytest.mark.release
 @pytest.mark.filterwarnings("error")
 @pytest.mark.parametrize(("version", "encoding"), [("1.1", "utf-8"), ("1.2", "ascii")])
 def test_yaml_reads_back(version: str, encoding: str) -> None:
@@ -143,6 +144,7 @@ class TestControls:
             "STATE  ID\n\x1b[32mLeader\x1b[0m a\n\x1b[31merror:\x1b[0m service_failed: \ufffd[31m"
         )
 
+    @pytest.mark.release
     def test_no_command_prints_by_itself(self) -> None:
         ways = {"print", "click.echo", "click.secho", "sys.stdout.write", "sys.stderr.write"}
         printing = {

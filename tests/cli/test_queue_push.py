@@ -97,6 +97,7 @@ def test_it_says_once_that_no_worker_serves_the_queue(tmp_path, monkeypatch, run
     assert result.stderr.count("No worker has claimed task 12 from the queue default") == notes
 
 
+@pytest.mark.release
 def test_a_timeout_says_that_the_task_stays(tmp_path):
     with FakeDaemon(tmp_path, queue_push=PUSHED, queue_get={"task": TASK}):
         result = run("queue", "push", "--wait", "--timeout", "500ms", "1")

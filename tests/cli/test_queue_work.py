@@ -25,6 +25,8 @@ from tests.cli.jobs import HELD, command, task
 from tests.processes import lives
 from tests.waiting import until
 
+pytestmark = pytest.mark.slow
+
 
 def failure_of(failing, lease=HELD):
     with pytest.raises(AttemptFailed) as raised:
@@ -38,6 +40,7 @@ def test_the_task_arrives_as_data():
     assert result == {"exit_code": 0, "output": '"é `x`"\n12 $(exit 1) 7 1\n', "omitted_bytes": 0}
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("payload", "text"),
     [("df -h", "df -h"), ("", ""), ([1], "[1]\n"), (None, "null\n"), ("\ud800", r"\ud800")],
@@ -46,6 +49,7 @@ def test_a_raw_string_has_no_quotes(payload, text):
     assert command("cat", is_raw=True).run(task(payload=payload), HELD).whole["output"] == text
 
 
+@pytest.mark.release
 def test_the_end_of_the_output_is_kept_and_masked(monkeypatch):
     monkeypatch.setenv("API_TOKEN", "correct-horse")
     script = 'head -c 100000 /dev/zero; printf " $API_TOKEN."'
@@ -79,6 +83,7 @@ def test_the_hint_that_nefia_has_given_postfix_stays_readable():
     assert Secrets(in_service | {"MAIL_CONFIG": "hunter22"}, ()).names == ["MAIL_CONFIG"]
 
 
+@pytest.mark.release
 def test_only_the_named_exit_codes_and_signals_fail_the_attempt():
     settings = {"retry_on": frozenset({255}), "retry_after": 5}
     assert command("exit 3", **settings).run(task(), HELD).whole["exit_code"] == 3
@@ -91,12 +96,14 @@ def test_a_program_that_has_vanished_fails_the_attempt():
     assert "cannot be run" in failure_of(command("", argv=("/gone",))).error
 
 
+@pytest.mark.release
 def test_the_time_limit_fails_a_command_that_then_exits_with_0():
     script = "trap 'echo bye; exit 0' TERM; sleep 1000 & wait"
     error = failure_of(command(script, time_limit=0.2)).error
     assert error.startswith("stopped at the time limit of 200ms")
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("cause", ["the lease was lost", "the worker was stopped"])
 def test_a_stubborn_command_is_killed_with_its_children(tmp_path, monkeypatch, cause):
     monkeypatch.setattr(task_command, "SHUTDOWN_GRACE_SECONDS", 0.01)
@@ -171,6 +178,7 @@ def test_an_attempt_lasts_until_its_process_group_is_empty(tmp_path, capsys):
     assert f"exit code 0; remaining: tail (pid {remaining})" in capsys.readouterr().out
 
 
+@pytest.mark.release
 def test_work_in_the_background_has_the_time_limit():
     error = failure_of(command("sleep 1000 & echo $!", time_limit=0.5)).error
     reason, pid = error.splitlines()
@@ -178,10 +186,12 @@ def test_work_in_the_background_has_the_time_limit():
     assert not lives(int(pid))
 
 
+@pytest.mark.release
 def test_a_failure_does_not_wait_for_work_in_the_background():
     assert "killed: " in failure_of(command("sleep 1000 & exit 3")).error
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(("code", "retry_on"), [(0, None), (143, frozenset({75}))])
 def test_a_command_that_got_the_signal_of_its_whole_service_has_failed(code, retry_on):
     script = f"trap 'exit {code}' TERM; kill $PPID $$"
@@ -255,6 +265,7 @@ def test_the_launcher_of_nefia_is_no_configuration_drift(tmp_path):
     assert list(script_digests(service)) == [job]
 
 
+@pytest.mark.release
 def test_the_short_forms_keep_the_exit_code_and_fit_into_any_state():
     short = command("seq 9999; exit 3", retry_on=frozenset()).run(task(), HELD).short
     assert (short["exit_code"], short["output"]) == (3, "")

@@ -22,6 +22,8 @@ from tests.cli.jobs import AWKWARD, SHELLS
 from tests.cli.ssh_host import SSH, any_host, host, lease  # noqa: F401
 from tests.waiting import until
 
+pytestmark = pytest.mark.slow
+
 # ruff: noqa: F811
 
 WAITS = "echo before; echo >>begun; until [ -e go ]; do sleep 0.02; done; echo after; exit 3"
@@ -70,6 +72,7 @@ def is_alive(pid_file):
 # The command and its result.
 
 
+@pytest.mark.landing(first=3)
 @pytest.mark.parametrize("shell", SHELLS)
 def test_the_payload_arrives_unchanged_and_its_own_255_is_a_result(host, monkeypatch, shell):
     monkeypatch.setenv("SHELL", shutil.which(shell))
@@ -78,6 +81,7 @@ def test_the_payload_arrives_unchanged_and_its_own_255_is_a_result(host, monkeyp
     assert result == {"exit_code": 255, "output": f"{AWKWARD}|é!\noops\n", "omitted_bytes": 0}
 
 
+@pytest.mark.landing(first=2)
 def test_a_command_gets_its_task_and_no_ignored_signal_or_extra_descriptor(any_host):
     shown = "echo $NEFIA_TASK_HOST; grep SigIgn /proc/self/status; exec ls /proc/self/fd"
     name, _, ignored, *descriptors = any_host.run(shown)["output"].split()
@@ -124,6 +128,7 @@ def test_retry_on_names_exit_codes_of_the_command(host):
         host.run("exit 75", host.worker(retry_on=frozenset({75})))
 
 
+@pytest.mark.landing(first=1)
 def test_long_output_takes_bounded_room_and_its_end_is_the_result(any_host):
     size = 5_000_000
     printed = f"head -c {size} /dev/zero; du -sk .nefia-fleet >used; echo end"
@@ -164,6 +169,7 @@ def test_a_silent_host_never_gets_the_command(host, monkeypatch):
     assert "reboot-now" not in (host.home / "got").read_text()
 
 
+@pytest.mark.landing(first=1)
 def test_commands_share_a_login_and_its_end_costs_no_attempt(any_host):
     worker = any_host.worker(f"echo Welcome; {SSH}")
     for _ in range(2):
@@ -177,6 +183,7 @@ def test_commands_share_a_login_and_its_end_costs_no_attempt(any_host):
 # Taking over.
 
 
+@pytest.mark.landing(first=1)
 def test_a_command_outlasts_its_connection(any_host):
     attempt = any_host.begin(WAITS)
     any_host.cut()
@@ -186,6 +193,7 @@ def test_a_command_outlasts_its_connection(any_host):
     assert starts(any_host) == 1
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("has_ended", [False, True])
 def test_the_next_worker_collects_the_result(any_host, has_ended):
     left_running(any_host)
@@ -224,6 +232,7 @@ def test_a_mistake_of_the_worker_does_not_fail_the_attempt(host, monkeypatch):
         host.run("true")
 
 
+@pytest.mark.landing(first=1)
 def test_a_command_that_was_never_sent_runs_once_although_its_first_copy_comes_late(any_host):
     never_sent(any_host)
     [first] = any_host.store.iterdir()
@@ -261,6 +270,7 @@ def test_deleted_files_repeat_nothing(host):
     assert starts(host) == 1
 
 
+@pytest.mark.release
 def test_a_killed_login_names_the_remedy_for_logind(host):
     left_running(host)
     host.kill_all()
@@ -279,6 +289,7 @@ def test_a_command_whose_worker_has_stored_no_handle_is_not_repeated(host, is_st
     assert starts(host) == 0
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("lacks", ["files", "the feature level"])
 def test_a_stopping_worker_waits_if_nobody_could_take_over(host, lacks):
     if lacks == "files":
@@ -314,6 +325,7 @@ def test_a_cancellation_stops_all_but_a_daemon(any_host):
     assert isinstance(first.exception(), AttemptPostponed)
 
 
+@pytest.mark.release
 def test_a_cancellation_kills_what_ignores_sigterm(host, monkeypatch):
     monkeypatch.setattr(host_shell, "TIME_LIMIT_GRACE_SECONDS", 0)
     left_running(host, "trap '' TERM; echo >>begun; sleep 100")
@@ -330,6 +342,7 @@ def test_a_cancellation_that_comes_too_late_leaves_the_result(host):
     assert host.take_over().result() == RESULT
 
 
+@pytest.mark.release
 def test_a_cancellation_spares_the_process_that_has_a_dead_commands_pid(host):
     left_running(host)
     host.reboot()
@@ -379,6 +392,7 @@ def test_a_daemon_holds_up_nothing_and_may_go_on_printing(any_host, has_files):
 # The files.
 
 
+@pytest.mark.landing(first=1)
 def test_files_are_private_and_go_only_once_the_result_is_stored(any_host):
     worker = any_host.worker()
     held = lease()
@@ -392,6 +406,7 @@ def test_files_are_private_and_go_only_once_the_result_is_stored(any_host):
     until(lambda: not first.exists(), "the files are removed")
 
 
+@pytest.mark.landing(first=1)
 def test_a_login_deletes_old_files_unless_their_command_runs(any_host):
     def age(run, days):
         os.utime(run, (time.time() - days * 86400,) * 2)
@@ -407,6 +422,7 @@ def test_a_login_deletes_old_files_unless_their_command_runs(any_host):
     assert [each.exists() for each in (old, recent, running)] == [False, True, True]
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("store", ["a file", "a link"])
 def test_another_directory_stands_in_for_the_home(any_host, store):
     if store == "a file":
@@ -419,6 +435,7 @@ def test_another_directory_stands_in_for_the_home(any_host, store):
     assert any_host.take_over().result() == RESULT
 
 
+@pytest.mark.landing(first=1)
 def test_a_host_without_files_runs_commands_but_loses_them_with_the_connection(any_host):
     any_host.keep_no_files()
     assert any_host.run("echo here; exit 3")["output"] == "here\n"
@@ -430,6 +447,7 @@ def test_a_host_without_files_runs_commands_but_loses_them_with_the_connection(a
     assert starts(any_host) == 1
 
 
+@pytest.mark.landing(first=1)
 def test_a_command_that_deletes_its_files_keeps_its_exit_code(any_host):
     assert any_host.run("rm -r .nefia-fleet; exit 3")["exit_code"] == 3
 

@@ -10,6 +10,8 @@ from tests.cli.answers import MEMBERS, STATUS
 from tests.cli.fake_daemon import TASK, FakeDaemon
 from tests.source_modules import within
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = """
 import sys
 from nefia.cli import main

@@ -232,6 +232,7 @@ def test_a_join_fails_if_a_services_user_cannot_reach_its_files(tmp_path, monkey
     assert refusal.value.changed
 
 
+@pytest.mark.release
 def test_no_zone_shifts_its_clocks_in_the_middle_of_november():
     day = 24 * 3600
     midnight = datetime(2026, 11, 20, tzinfo=UTC).timestamp()

@@ -35,6 +35,7 @@ def test_one_keeper_serves_many_commands_and_ends_with_the_worker():
     assert not lives(first)
 
 
+@pytest.mark.release
 def test_a_later_failure_spares_the_daemon_of_an_earlier_command(keepers):
     script = "(setsid sh -c 'echo $$; exec sleep 1000 >&- 2>&-' &) | head -1"
     daemon = int(output_of(script, keepers))
@@ -52,6 +53,7 @@ def test_a_signal_to_an_idle_keeper_does_not_fail_the_next_command(keepers):
     assert next_keeper(keepers) == first
 
 
+@pytest.mark.release
 def test_an_idle_keeper_that_was_killed_is_replaced(keepers):
     first = next_keeper(keepers)
     os.kill(first, signal.SIGKILL)
@@ -59,6 +61,7 @@ def test_an_idle_keeper_that_was_killed_is_replaced(keepers):
     assert next_keeper(keepers) != first
 
 
+@pytest.mark.release
 def test_no_command_inherits_a_descriptor_or_a_blocked_signal(keepers):
     for _ in range(2):
         assert output_of("ls /proc/$$/fd; true", keepers).split() == ["0", "1", "2"]

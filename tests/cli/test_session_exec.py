@@ -16,7 +16,10 @@ from nefia.cli.session.ssh import ReportFilter
 from tests.cli.fake_ssh import remote as remote
 from tests.cli.jobs import AWKWARD, SHELLS
 
+pytestmark = pytest.mark.slow
 
+
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("shell", SHELLS)
 def test_paths_and_arguments_stay_text(remote, monkeypatch, shell):
     monkeypatch.setenv("SHELL", shutil.which(shell))
@@ -33,6 +36,7 @@ def test_paths_and_arguments_stay_text(remote, monkeypatch, shell):
     assert list(remote.home.rglob("pwned")) == []
 
 
+@pytest.mark.landing(first=2)
 @pytest.mark.parametrize("shell", SHELLS[:3])
 @pytest.mark.parametrize(
     "command",
@@ -48,6 +52,7 @@ def test_the_directory_is_stored_however_the_command_ends(remote, shell, command
     assert remote.session["cwd"] == "/usr"
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.skipif(not shutil.which("pgrep"), reason="needs pgrep")
 @pytest.mark.parametrize("shell", SHELLS)
 def test_no_shell_of_nefia_has_the_command_in_its_arguments(remote, monkeypatch, shell):
@@ -125,6 +130,7 @@ def test_a_long_command_keeps_its_session_alive(remote, monkeypatch):
 TEXT = st.text("\x1eab\n", max_size=8).map(str.encode)
 
 
+@pytest.mark.release
 @given(TEXT, TEXT, TEXT, st.integers(1, 9))
 def test_the_report_is_found_in_any_pieces_of_stderr(before, report, after, size):
     marker = b"\x1eabc"

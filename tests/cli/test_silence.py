@@ -10,6 +10,7 @@ from tests.cli.fake_daemon import ask, run
 from tests.diagnosis.statuses import BOTH, status
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("command", ["status", "why", "cluster members"])
 def test_the_reader_is_told_while_the_command_waits(command, tmp_path, monkeypatch):
     monkeypatch.setattr(silence, "SILENT_SECONDS", 0.0)

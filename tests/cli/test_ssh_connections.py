@@ -88,6 +88,7 @@ def test_idle_connections_are_bounded_and_end_with_the_worker(monkeypatch):
     assert all(each.has_ended for each in kept)
 
 
+@pytest.mark.release
 def test_without_an_idle_time_no_connection_is_kept():
     with Connections(IDLE, idle_seconds=0) as connections:
         first = use(connections, "a")
@@ -103,6 +104,7 @@ os.kill(os.getpid(), signal.SIGKILL)
 """
 
 
+@pytest.mark.release
 def test_a_worker_deletes_the_directories_of_killed_workers_only(monkeypatch):
     with tempfile.TemporaryDirectory() as parent:
         monkeypatch.setenv("TMPDIR", parent)

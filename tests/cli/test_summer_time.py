@@ -110,6 +110,7 @@ def test_each_host_runs_once_a_night_even_if_it_is_new(cluster_in):
         assert sorted(each.host for each in cluster.runs) == hosts
 
 
+@pytest.mark.release
 def test_more_frequent_pushes_still_make_one_task_for_each_period(cluster_in):
     cluster = cluster_in(BERLIN)
     for moment in firings(datetime(2026, 3, 28, 0, 30, tzinfo=UTC), 1, 71):
@@ -136,6 +137,7 @@ def test_a_push_fails_if_an_outage_hides_the_age_of_the_last_run(cluster_in):
     assert cluster.fire(datetime(2026, 3, 30, 1, 30, tzinfo=BERLIN), "--period=24h") == {1}
 
 
+@pytest.mark.landing(first=2)
 @pytest.mark.parametrize(
     ("machine", "zone", "first", "hours", "lost"),
     [

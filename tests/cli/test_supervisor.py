@@ -80,6 +80,7 @@ def test_it_starts_one_daemon_when_told_and_passes_signals_on(tmp_path):
         assert supervisor.wait() == 7
 
 
+@pytest.mark.release
 def test_a_daemon_that_dies_or_hangs_is_restarted(tmp_path):
     with supervising(tmp_path) as supervisor:
         os.kill(next_daemon(supervisor), signal.SIGKILL)

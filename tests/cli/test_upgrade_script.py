@@ -52,6 +52,7 @@ def test_it_stops_for_a_step_that_only_the_operator_can_judge(tmp_path, options)
     assert ("add --yes" in done.stderr) == (not options)
 
 
+@pytest.mark.release
 def test_any_fault_at_the_end_fails_it(tmp_path):
     (tmp_path / "faults").write_text("degraded: needs a new key: a fault")
     done = upgrade(tmp_path)

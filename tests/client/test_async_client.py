@@ -72,6 +72,7 @@ def test_it_has_the_methods_of_the_blocking_client(blocking, awaited):
     assert methods(awaited) == methods(blocking)
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("program", "loaded"),
     [
@@ -102,6 +103,7 @@ async def test_concurrent_pushes_are_written_together(client, listener):
     assert [task.payload for task in tasks] == [*range(64)]
 
 
+@pytest.mark.release
 @in_both_loops
 async def test_many_calls_take_few_connections(client, daemon):
     tasks = await at_once(*[client.push(number) for number in range(300)])
@@ -147,6 +149,7 @@ async def test_a_batch_whose_connection_breaks_is_pushed_once(client, daemon):
     assert len(daemon.requests) == 11
 
 
+@pytest.mark.release
 @in_both_loops
 async def test_a_push_without_an_answer_can_be_repeated_by_the_blocking_client(client, daemon):
     push = daemon.answers["queue_push"]

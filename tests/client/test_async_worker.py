@@ -86,6 +86,7 @@ async def test_it_claims_as_many_tasks_as_it_can_run(daemon):
     assert [json.loads(task.result) for task in daemon.tasks()] == sorted(begun)
 
 
+@pytest.mark.landing(first=1)
 @in_both_loops
 async def test_a_result_is_sent_while_a_claim_waits(daemon, monkeypatch):
     monkeypatch.setattr(concurrent_courier, "RIDE_SECONDS", 3600)
@@ -106,6 +107,7 @@ async def test_a_result_is_sent_while_a_claim_waits(daemon, monkeypatch):
         await reach(daemon, [DONE])
 
 
+@pytest.mark.landing(first=1)
 @in_both_loops
 async def test_results_that_exceed_one_request_are_all_stored(daemon):
     async def do(task, lease):
@@ -132,6 +134,7 @@ async def test_whatever_a_task_raises_fails_only_its_attempt(daemon, error):
     assert daemon.tasks()[0].error.startswith(type(error).__name__)
 
 
+@pytest.mark.release
 @in_both_loops
 async def test_a_task_past_its_time_limit_is_ended_alone(daemon):
     """The second task begins after the first, and ends only once that has been cancelled."""
@@ -175,6 +178,7 @@ def test_an_asyncio_task_that_cancels_itself_fails_only_its_attempt(daemon):
     asyncio.run(main())
 
 
+@pytest.mark.release
 def test_an_asyncio_task_may_await_its_clean_up(daemon):
     cleaned_up = []
 
@@ -211,6 +215,7 @@ async def test_a_stop_lets_the_running_tasks_finish(daemon):
     assert daemon.states() == [DONE, DONE, UNTOUCHED]
 
 
+@pytest.mark.landing(first=3)
 @pytest.mark.parametrize("seed", range(3))
 @in_both_loops
 async def test_a_cancellation_at_any_moment_leaves_no_lease_and_loses_no_result(daemon, seed):
@@ -257,6 +262,7 @@ def test_a_cancelled_task_of_asyncio_returns_its_tasks(daemon):
     assert daemon.states() == [FAILED_ONCE, FAILED_ONCE, UNTOUCHED]
 
 
+@pytest.mark.landing(first=1)
 @in_both_loops
 async def test_all_leases_are_extended_while_a_task_blocks_the_loop(daemon, monkeypatch):
     monkeypatch.setattr(held_tasks, "EXTEND_SHARE", 0.005)
@@ -272,6 +278,7 @@ async def test_all_leases_are_extended_while_a_task_blocks_the_loop(daemon, monk
         await reach(daemon, [DONE] * 20)
 
 
+@pytest.mark.release
 @in_both_loops
 async def test_a_task_whose_time_is_over_before_its_turn_does_not_begin(daemon):
     begun = []
@@ -346,6 +353,7 @@ def test_a_task_that_blocks_the_loop_for_ever_ends_a_declared_worker(daemon):
     assert daemon.states() == [FAILED_ONCE]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("library", LIBRARIES)
 @pytest.mark.parametrize(
     "number", [signal.SIGTERM, pytest.param(signal.SIGINT, marks=pytest.mark.release)]
@@ -369,6 +377,7 @@ def test_the_guides_programs(daemon, library, number):
     assert json.loads(printed) == [each**2 for each in range(100)]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("name", ["producer.py", "async_producer.py"])
 def test_the_guides_producers_name_the_error_of_a_dead_task(daemon, name):
     def do(task, lease):

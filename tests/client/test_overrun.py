@@ -10,6 +10,8 @@ import pytest
 from nefia.guard import STOP_TIMEOUT
 from tests.client.queue_daemon import QueueDaemon
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = """
 import ctypes, os, socket, sys, threading, time
 import nefia
@@ -50,11 +52,13 @@ def test_the_process_ends_after_the_report_and_says_where_it_hangs(tmp_path):
     assert (task.state, task.attempt, "time limit" in task.error) == ("pending", 1, True)
 
 
+@pytest.mark.release
 def test_the_kernel_ends_a_function_that_keeps_the_interpreters_lock(tmp_path):
     process, _ = run(tmp_path, "ctypes.PyDLL(None).pause()", limit=0.5, kill=0.05)
     assert process.returncode == -signal.SIGKILL
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     "options",
     [{"is_declared": False}, {"run": IN_A_THREAD}, {"grace": 60}, {"limit": None}],
@@ -72,6 +76,7 @@ def test_nothing_ends_a_worker_between_its_tasks(tmp_path):
     assert (process.returncode, task.state) == (0, "done")
 
 
+@pytest.mark.release
 def test_a_forked_child_leaves_the_function_without_an_error(tmp_path):
     work = "return os.wait()[1] if os.fork() else None"
     process, task = run(tmp_path, work, limit=60)

@@ -110,6 +110,7 @@ def test_a_mistake_pushes_nothing(tmp_path, small_batches, payloads, options, sa
 WIDE = "\N{GRINNING FACE}"
 
 
+@pytest.mark.landing(first=2)
 @pytest.mark.parametrize(
     ("payloads", "options"),
     [

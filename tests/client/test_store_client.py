@@ -309,6 +309,7 @@ def test_greenlets_and_their_threads_share_the_connections(client, tmp_path):
     assert connections_to(daemon) < len(puts(daemon)) == 102
 
 
+@pytest.mark.release
 def test_a_wait_for_the_daemon_is_logged_once(client, tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(calls, "QUIET_SECONDS", 0.02)
     client.timeout = 0.3

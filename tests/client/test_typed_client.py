@@ -10,6 +10,8 @@ from nefia.client import calls, courier, reports
 from tests.cli.fake_daemon import FakeDaemon, sent
 from tests.waiting import until
 
+pytestmark = pytest.mark.slow
+
 TASK = dict.fromkeys(nefia.Task.__annotations__, "") | {"id": "12", "from_the_future": 1}
 TASK |= {"token": 7, "priority": 0, "attempt": 1, "max_attempts": 3}
 ANSWER = {"task": TASK, "changed": True}
@@ -42,6 +44,7 @@ def test_a_change_is_retried_under_one_request_id(client, tmp_path):
     assert (params.payload.text, params.queue, params.delay.ms) == (b"null", "mail", 1500)
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     "last", [nefia.NoLeader("none"), nefia.Overloaded("full"), nefia.DataDamaged("corrupt")]
 )
@@ -66,6 +69,7 @@ def test_a_push_that_has_waited_for_room_in_vain_gets_the_cause(client, tmp_path
         client.push(1)
 
 
+@pytest.mark.release
 def test_push_many_waits_for_room_beyond_its_timeout(client, tmp_path):
     client.timeout = 0.1
     refusals = [nefia.Overloaded("full", is_temporary=True)] * 20

@@ -88,6 +88,7 @@ def test_work_that_a_wrapper_has_deferred_is_not_acknowledged(client, tmp_path, 
     assert sent(daemon, "queue_ack") == []
 
 
+@pytest.mark.release
 def test_the_guides_worker_may_use_a_process_pool(client, tmp_path):
     """The pool's processes import the program again, and must not become workers."""
     in_a_pool = """\
@@ -272,6 +273,7 @@ worker.run()
         errors = [each.error for each in sent(daemon, "queue_fail")]
         return process.returncode, errors, len(sent(daemon, "queue_ack"))
 
+    @pytest.mark.landing(first=1)
     @pytest.mark.parametrize(
         ("work", "error"),
         [
@@ -283,6 +285,7 @@ worker.run()
     def test_fails_its_attempt_and_the_worker_goes_on(self, tmp_path, work, error):
         assert self.ended(tmp_path, work) == (0, [error], 1)
 
+    @pytest.mark.landing(first=1)
     @pytest.mark.parametrize(
         ("work", "code"),
         [
@@ -295,11 +298,13 @@ worker.run()
         returncode, errors, done = self.ended(tmp_path, work)
         assert (returncode, len(errors), done) == (code, 1, 0)
 
+    @pytest.mark.release
     def test_the_programs_own_handler_still_ends_it(self, tmp_path):
         before = "signal.signal(signal.SIGTERM, lambda *_: sys.exit(3))"
         outcome = self.ended(tmp_path, "signal.raise_signal(signal.SIGTERM)", before)
         assert outcome == (3, ["SystemExit(3)"], 0)
 
+    @pytest.mark.release
     @pytest.mark.parametrize("child", ["sys.exit()", "None"])
     def test_a_forked_child_exits_without_a_report(self, tmp_path, child):
         assert self.ended(tmp_path, f"os.wait() if os.fork() else {child}") == (0, [], 2)
@@ -332,6 +337,7 @@ worker = nefia.Worker(nefia.Client(sys.argv[1]), "mail", do)
         assert process.returncode == -signal.SIGTERM
         assert process.stdout == "worked\n"
 
+    @pytest.mark.release
     def test_the_program_cleans_up_before_it_dies_by_the_signal(self, tmp_path):
         before = "import atexit; atexit.register(print, 'atexit')\n"
         before += "from concurrent.futures import ProcessPoolExecutor\n"
@@ -360,12 +366,14 @@ worker = nefia.Worker(nefia.Client(sys.argv[1]), "mail", do)
         assert done == 1
         assert process.returncode == -signal.SIGTERM
 
+    @pytest.mark.release
     def test_a_programs_own_handler_stays(self, tmp_path):
         before = "signal.signal(signal.SIGTERM, lambda *_: (print('mine'), worker.stop()))"
         process, done = self.ended(tmp_path, before=before)
         assert done == 1
         assert (process.returncode, process.stdout) == (0, "mine\n")
 
+    @pytest.mark.release
     def test_it_still_ends_a_forked_child_at_once(self, tmp_path):
         work = "child = Process(target=signal.pause); child.start(); child.terminate(); "
         work += "child.join(20); print(child.exitcode); child.kill(); worker.stop()"

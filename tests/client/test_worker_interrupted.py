@@ -58,6 +58,7 @@ def before_each(method, act):
     )
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("presses", ["ctrl_c()", "ctrl_c(), ctrl_c()"])
 def test_ctrl_c_between_a_task_and_its_report_loses_nothing(daemon, run, presses):
     assert run(before=before_each("finish", presses)) == (-signal.SIGINT, [0])
@@ -71,32 +72,38 @@ def test_a_handler_that_exits_between_a_task_and_its_report_loses_nothing(daemon
     assert daemon.states() == [DONE] + [UNTOUCHED] * 6
 
 
+@pytest.mark.release
 def test_a_later_ctrl_c_ends_the_wait_for_the_reports(run):
     before = "from nefia.client import termination\ntermination.REPORT_SECONDS = 0\n"
     before += before_each("__exit__", "ctrl_c(), ctrl_c(), os._exit(4)")
     assert run(before=before)[0] == -signal.SIGINT
 
 
+@pytest.mark.release
 def test_a_task_that_arrives_with_the_stop_is_returned(daemon, run):
     assert run(before=before_each("_hold", "worker.stop()")) == (0, [])
     assert daemon.states() == [UNTOUCHED] * 7
 
 
+@pytest.mark.release
 def test_ctrl_c_interrupts_the_task(daemon, run):
     assert run("ctrl_c()") == (-signal.SIGINT, [0, 1, 2, 3, 4])
     assert daemon.states() == [DONE] * 4 + [("pending", 1)] + [UNTOUCHED] * 2
 
 
+@pytest.mark.release
 def test_a_programs_own_handler_stays(daemon, run):
     before = "def own(*_): pass\nsignal.signal(signal.SIGINT, own)"
     assert run("ctrl_c()", before, handler="own") == (0, list(range(7)))
 
 
+@pytest.mark.release
 def test_ctrl_c_interrupts_a_forked_child_at_once(daemon, run):
     run("return os.waitstatus_to_exitcode(os.wait()[1]) if os.fork() else (ctrl_c(), os._exit(0))")
     assert json.loads(daemon.tasks()[4].result) == -signal.SIGINT
 
 
+@pytest.mark.release
 def test_a_forked_child_that_returns_is_no_second_worker(daemon, run):
     assert run("return os.wait()[1] if os.fork() else 'child'") == (0, list(range(7)))
     assert daemon.states() == [DONE] * 7

@@ -79,6 +79,7 @@ def test_an_inline_script_is_searched_too(checked):
     assert "in its command" in result.stderr
 
 
+@pytest.mark.release
 async def test_status_warns_while_the_kernel_refuses_the_script(tmp_path):
     path = str(tmp_path / "check.sh")
     config = AddressConfig(name="vip", address="192.0.2.1/24", can_run=(path,), check_timeout=30)

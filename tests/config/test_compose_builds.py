@@ -52,6 +52,7 @@ def push(compose, docker, tmp_path, monkeypatch):
     return drafted
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("name", ["server.js", "Dockerfile", "added.js"])
 def test_a_changed_source_needs_a_build_or_force(push, tmp_path, name):
     (tmp_path / "web" / name).write_text("new")
@@ -67,12 +68,14 @@ def test_so_does_a_deleted_source(push, tmp_path):
         push()
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("name", ["web/nginx.conf", "web/web.env", ".env"])
 def test_a_file_that_is_mounted_or_read_by_compose_needs_none(push, tmp_path, name):
     (tmp_path / name).write_text("A=new")
     assert push().changes
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("is_cached", [False, True])
 def test_a_later_build_is_enough(push, docker, tmp_path, is_cached):
     (tmp_path / "web/server.js").write_text("new")

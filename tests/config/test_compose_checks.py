@@ -265,6 +265,7 @@ PATHS = st.text(
 )
 
 
+@pytest.mark.release
 @given(directory=PATHS, part=NAMES, network=PATHS)
 def test_a_remedy_reaches_docker_as_it_was_meant(directory, part, network):
     file = f"/srv/{directory}/compose.yaml"

@@ -114,6 +114,7 @@ def test_a_faulty_file_is_left_to_compose(tmp_path, text):
 ENV_FILES = "services: {web: {env_file: [web.env, {path: local.env, required: false}]}}"
 
 
+@pytest.mark.release
 @as_root
 def test_a_push_copies_them_in_secret_and_deletes_an_optional_one(open_directory):
     both = {"compose.yaml": ENV_FILES}

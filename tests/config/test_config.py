@@ -270,6 +270,7 @@ def test_a_bom_is_no_mistake(tmp_path: Path) -> None:
     assert load(written(tmp_path, "\ufeffsession_ttl_minutes: 7")).session_ttl_minutes == 7
 
 
+@pytest.mark.release
 def test_too_many_mistakes_are_truncated_with_a_note(tmp_path: Path) -> None:
     path = written(tmp_path, "".join(f"key{n}: 1\n" for n in range(MAX_MISTAKES_SHOWN + 50)))
     messages = mistakes(path)
@@ -290,6 +291,7 @@ def test_a_file_of_the_greatest_size_is_read_and_a_larger_one_is_not(tmp_path: P
     assert mistakes(path) == [f"{path}:1: is larger than 64KiB; is this nefia.yaml?"]
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("levels", [MAX_DEPTH + 2, 10_000])
 def test_brackets_nested_too_deeply_are_a_mistake(tmp_path: Path, levels: int) -> None:
     """The limit is far below Python's own, which takes 13 s to reach."""
@@ -412,6 +414,7 @@ def test_the_example_of_the_reactor_is_right(tmp_path: Path) -> None:
     assert [len(rule.do) for rule in reactor.rules] == [2]
 
 
+@pytest.mark.release
 def test_importing_it_imports_nothing_slow() -> None:
     """A command that only asks the daemon answers within 0.3 s, imports included."""
     slow = {"trio", "cattrs", "structlog", "msgpack", "ruamel", "ruamel.yaml"}

@@ -14,7 +14,10 @@ from nefia.config.push.plan import PushPlan
 from nefia.config.schema.systemd import SystemdConfig
 from tests.config.pushed_files import code_in_tmp  # noqa: F401
 
-pytestmark = pytest.mark.skipif(not shutil.which("dpkg-query"), reason="needs dpkg")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(not shutil.which("dpkg-query"), reason="needs dpkg"),
+]
 
 MAIL = SystemdConfig(name="mail", unit="mail@a.service", accept_local_data=())
 CONFFILES = {"post/master.cf": "one", "default/mail": "one", "logrotate.d/mail": "one"}
@@ -80,6 +83,7 @@ def test_what_a_package_has_made_on_each_machine_does_not_count(differing):
     assert differing({}, {}, newer=CONFFILES | {"post/master.cf": "two", "post/new.cf": ""}) == []
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("name", "text"),
     [
@@ -100,6 +104,7 @@ def test_an_edit_counts_unless_all_servers_have_it_or_it_is_declared(differing, 
     assert differing({name: text}, {}, listed=[name.partition("/")[0]]) == []
 
 
+@pytest.mark.landing(first=3)
 @pytest.mark.parametrize(
     "name",
     ["logrotate.d/mail", "default/other", "post/main.cf~", "post/.a.swp", "post/main.cf.dpkg-old"],

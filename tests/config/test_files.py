@@ -17,6 +17,8 @@ from nefia.config.service_files import File, files_of
 from tests.cli.fake_daemon import run
 from tests.config.pushed_files import Pair, as_root, configure, with_namespaces
 
+pytestmark = pytest.mark.slow
+
 NOBODY = 65534
 
 
@@ -60,6 +62,7 @@ def test_a_directory_is_mirrored_and_the_change_can_be_undone(pair: Pair) -> Non
     assert pair.listing() == listing
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("call", ["rename", "fchmod", "link", "fsync"])
 def test_a_failure_at_any_step_leaves_the_old_version(pair: Pair, monkeypatch, call: str) -> None:
     pair.change_everything()
@@ -83,6 +86,7 @@ def test_a_failure_at_any_step_leaves_the_old_version(pair: Pair, monkeypatch, c
     assert current(pair.config, new)[0].entries == new[0].entries
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 @pytest.mark.parametrize("renames", range(8))
 def test_installing_again_finishes_after_a_crash(pair: Pair, renames: int) -> None:
@@ -283,6 +287,7 @@ def test_limits(pair: Pair, monkeypatch, limit: str, value: int) -> None:
 # Validators.
 
 
+@pytest.mark.release
 @with_namespaces
 def test_the_validator_sees_the_new_files_while_the_old_ones_are_live(pair: Pair) -> None:
     pair.change_everything()
@@ -295,6 +300,7 @@ def test_the_validator_sees_the_new_files_while_the_old_ones_are_live(pair: Pair
     assert not script.parent.exists()
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("command", "said"),
     [
@@ -321,6 +327,7 @@ def test_a_validator_has_a_time_limit(pair: Pair, monkeypatch, script: str) -> N
         check(pair.config, new)
 
 
+@pytest.mark.release
 @as_root
 @with_namespaces
 def test_the_validator_runs_as_the_services_user(pair: Pair) -> None:
@@ -329,6 +336,7 @@ def test_the_validator_runs_as_the_services_user(pair: Pair) -> None:
         check(pair.config, [replace(new, user="nobody")])
 
 
+@pytest.mark.release
 @as_root
 @with_namespaces
 def test_the_validator_has_the_groups_and_variables_of_the_services_programs(pair: Pair) -> None:
@@ -338,6 +346,7 @@ def test_the_validator_has_the_groups_and_variables_of_the_services_programs(pai
         check(pair.config, [replace(new, user="nobody")])
 
 
+@pytest.mark.release
 @with_namespaces
 def test_the_view_may_be_built_beside_the_files(pair: Pair, monkeypatch) -> None:
     monkeypatch.setattr("tempfile.tempdir", str(pair.target.parent))

@@ -22,6 +22,8 @@ from nefia.config.push.plan import PushPlan
 from nefia.config.service_files import File
 from tests.config.pushed_files import Pair, as_root, configure
 
+pytestmark = pytest.mark.slow
+
 ACCOUNTS = ("root", "daemon", "bin")
 """Each has a group of the same name."""
 

@@ -69,6 +69,7 @@ def test_a_check_writes_nothing_and_a_push_can_be_repeated(pushes: Pushes) -> No
         assert pushes.live == "new"
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_check", [False, True])
 def test_no_validator_runs_without_the_signature(pushes: Pushes, tmp_path, is_check) -> None:
     data = pushes.bundle("old", validate=["touch", tmp_path / "ran"])
@@ -89,6 +90,7 @@ def test_no_validator_runs_without_the_signature(pushes: Pushes, tmp_path, is_ch
     assert (tmp_path / "ran").exists()
 
 
+@pytest.mark.release
 def test_invalid_files_are_not_installed(pushes: Pushes) -> None:
     data = pushes.bundle("new", validate=["false"])
     with pytest.raises(InvalidConfiguration, match="validate of app"):
@@ -96,6 +98,7 @@ def test_invalid_files_are_not_installed(pushes: Pushes) -> None:
     assert pushes.live == "old"
 
 
+@pytest.mark.landing(first=3)
 @pytest.mark.parametrize(
     ("cluster", "version", "second", "is_old"),
     [

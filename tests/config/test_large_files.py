@@ -59,6 +59,7 @@ def test_only_files_beyond_the_old_limits_get_the_new_format(pair, monkeypatch):
     assert pack(pair.sender, b"")[0] == 3
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("seed", range(8))
 def test_any_tree_arrives_whole(pair, monkeypatch, seed):
     random = Random(seed)
@@ -82,6 +83,7 @@ def test_many_entries_are_synced_before_and_after_their_renaming(pair, monkeypat
     assert seen == [False, True]
 
 
+@pytest.mark.release
 def test_no_step_holds_the_contents(pair):
     (pair.source / "model").write_bytes(os.urandom(24 * PIECE_BYTES))
     tracemalloc.start()
@@ -193,6 +195,7 @@ def test_the_kept_bodies_are_bounded(pair, monkeypatch):
     assert len([*(pair.source.parent / ".push").glob("*.body")]) == 5
 
 
+@pytest.mark.landing(first=2)
 @pytest.mark.parametrize(
     ("content", "is_secret"),
     [

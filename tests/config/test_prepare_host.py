@@ -46,6 +46,7 @@ def prepare(root, *options):
     return re.findall(r"nfproto != (\w+)", rules.read_text()) if rules.exists() else []
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("setting", "isolated"),
     [

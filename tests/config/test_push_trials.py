@@ -47,6 +47,7 @@ def new_service(shop):
     shop.services["new"] = shop.services["jobs"] | {"env": {"A": "1"}}
 
 
+@pytest.mark.landing(first=2)
 @pytest.mark.parametrize(
     ("edit", "changed", "hidden"),
     [

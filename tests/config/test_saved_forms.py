@@ -54,6 +54,7 @@ RULE = "services: [{name: r, kind: reactor, rules: [{name: a, match: %s, do: [%s
 TOKEN = "0123456789abcdef" * 4
 
 
+@pytest.mark.landing(first=2)
 @pytest.mark.parametrize(
     "content",
     [
@@ -259,6 +260,7 @@ def test_a_payload_is_read(tmp_path, encode):
     assert fake.requests[0].raw["payload"] == ["a", "Jürgen"]
 
 
+@pytest.mark.landing(first=6)
 @pytest.mark.parametrize(
     ("argument", "stdin", "cause"),
     [

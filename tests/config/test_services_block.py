@@ -105,7 +105,7 @@ FORMS = {
 }
 
 
-@pytest.mark.parametrize("own", mostly_for_release(FORMS, landing=5))
+@pytest.mark.parametrize("own", mostly_for_release(FORMS, landing=1))
 def test_every_form_of_file_takes_the_services(own):
     def shared(text):
         return [{k: v for k, v in each.items() if k != "interface"} for each in services_in(text)]

@@ -60,6 +60,7 @@ def test_names_come_from_comments(text, names):
     assert [peer.name for peer in parse_tunnel_file(OWN + text).peers] == names
 
 
+@pytest.mark.release
 @settings(max_examples=200)
 @given(st.text())
 def test_any_text_gives_a_valid_name_or_none(text):
@@ -115,6 +116,7 @@ def test_a_refusal_names_the_cause_and_the_line(line, cause):
         parse_tunnel_file(f"{OWN}\n{line}\n")
 
 
+@pytest.mark.release
 def test_lines_are_bounded():
     with pytest.raises(ValueError, match=f"more than {MAX_LINES} lines"):
         parse_tunnel_file("#\n" * (MAX_LINES + 1))
@@ -132,6 +134,7 @@ def test_a_huge_file_is_not_read_to_its_end(tmp_path):
         tracemalloc.stop()
 
 
+@pytest.mark.release
 def test_hooks_are_found_among_a_million_blank_lines(tmp_path):
     """A search that is quadratic in them would not end."""
     path = tmp_path / "wg0.conf"

@@ -135,6 +135,7 @@ async def test_a_push_needs_tls(tmp_path):
     assert "a push needs TLS" in (await nefia(tmp_path / "nefia.yaml", "config", "push")).stderr
 
 
+@pytest.mark.landing(first=2)
 @pytest.mark.parametrize(
     ("action", "told"),
     [

@@ -128,6 +128,7 @@ def began(answer: JoinAnswer) -> int:
     return describe(certificate).shown.began_s
 
 
+@pytest.mark.release
 async def test_a_thief_that_came_first_is_locked_out_when_the_right_machine_is_added(
     scene: Scene,
 ) -> None:

@@ -79,6 +79,7 @@ class Middle:
             here.send(change(answer))
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("answers_itself", [False, True])
 async def test_a_man_in_the_middle_neither_joins_nor_is_believed(
     scene: Scene, nursery: trio.Nursery, answers_itself: bool
@@ -127,6 +128,7 @@ async def test_a_malformed_error_is_no_answer(scene: Scene, nursery: trio.Nurser
         await join(middle.address, token)
 
 
+@pytest.mark.release
 async def test_garbage_affects_no_other_caller(scene: Scene) -> None:
     address, token = await scene.invite()
     silent = [socket.create_connection(parse_address(address)) for _ in range(80)]

@@ -185,6 +185,7 @@ def standing(path):
     return found.st_uid, found.st_gid, found.st_mode & 0o777
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("wanted", [(1, 1, 0o600), (1, 0, 0o400), (0, 1, 0o640), (0, 1, 0o644)])
 async def test_a_file_keeps_its_owners(elsewhere, wanted):
     write_file(path := elsewhere.shared / "secret", b"s", wanted[2])
@@ -231,6 +232,7 @@ async def test_the_new_directory_is_open_as_that_of_the_package(elsewhere):
     assert [standing(directory / name)[2] for name in (CERT, KEY)] == [0o644, 0o600]
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("there", "here"),
     [("0.0.0.0", "0.0.0.0"), ("127.0.0.1", "127.0.0.2"), ("[::1]", "[::1]"), ("192.0.2.9", None)],
@@ -263,6 +265,7 @@ async def test_the_files_of_a_unit_replace_those_of_its_package(elsewhere, is_va
         assert (copies / path.relative_to("/")).read_bytes() == b"stock"
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("pushes", [0, 3])
 async def test_an_older_script_is_replaced_once_there_was_a_push(elsewhere, pushes):
     write_file(path := elsewhere.shared / "up.sh", b"ours", 0o755)
@@ -283,6 +286,7 @@ async def test_an_older_script_is_replaced_once_there_was_a_push(elsewhere, push
     assert PushStore(elsewhere.config).installed() == version
 
 
+@pytest.mark.release
 async def test_a_certificate_that_cannot_connect_is_not_written(elsewhere):
     limited = issue(Shape(usages=("serverAuth",)), "servers")
 
@@ -332,6 +336,7 @@ async def test_only_the_key_is_kept_while_a_link_has_the_tunnels_name(elsewhere,
     assert again.exit_code == 0, again.stderr
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("record", [{}, {"shop": ["ab" * 32]}])
 async def test_a_joined_node_knows_which_services_ran_before_the_upgrade(record):
     async with tls_cluster() as cluster:

@@ -5,10 +5,14 @@ import re
 import subprocess
 import sys
 
+import pytest
+
 from nefia.base.errors import DataDamaged, DiskFailed, OutOfResources
 from nefia.base.log_messages import MESSAGES
 from nefia.services.interface import ServiceState
 from tests import ROOT
+
+pytestmark = pytest.mark.slow
 
 LOG_CALL = re.compile(
     r"log\.(debug|info|warning|error|exception|critical)$|_out\.log$|_encoder\.(info|warning)$|^getattr\(_log"

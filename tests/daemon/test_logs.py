@@ -64,6 +64,7 @@ def test_an_event_without_details_is_a_word() -> None:
     assert renderer_for({"JOURNAL_STREAM": "8:1"})(None, "info", event) == "<6>ready"
 
 
+@pytest.mark.release
 def test_a_full_disk_under_the_log_does_not_end_the_process() -> None:
     program = "from nefia.daemon.logs import *; configure({}); structlog.get_logger().info('x')"
     with open("/dev/full", "wb") as full:

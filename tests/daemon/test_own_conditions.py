@@ -2,10 +2,14 @@
 
 from unittest.mock import AsyncMock
 
+import pytest
+
 from nefia.api.remarks.node import SourceFailed
 from nefia.config import ClusterConfig, Config
 from nefia.daemon.daemon import Daemon
 from nefia.node.cluster.bootstrap import Bootstrapper
+
+pytestmark = pytest.mark.slow
 
 
 async def test_a_daemon_without_a_leader_can_say_what_is_wrong(tmp_path, monkeypatch):

@@ -22,6 +22,7 @@ NAMES = {"restricted": "Anna (a)", "restricted_count": 1}
 NAMES |= {"without_token": "Bob (b)", "without_token_count": 1}
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("answer", "told"),
     [
@@ -36,6 +37,7 @@ def test_the_preview_has_the_leaders_names(tmp_path_factory, answer, told):
     assert sent(requests[-2]) == {"issuer": ISSUER, "client_id": "42"}
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("old", "new", "is_told"),
     [('["a"]', '["b"]', False), (ISSUER, f"{ISSUER}/b", True), ('"42"', '"43"', True)],

@@ -15,6 +15,8 @@ from nefia.config import ClusterConfig, Config
 from nefia.daemon import daemon, main
 from nefia.node.cluster.bootstrap import Bootstrapper
 
+pytestmark = pytest.mark.slow
+
 
 def config_in(state_dir: Path) -> Config:
     return Config(

@@ -86,6 +86,7 @@ async def test_a_trial_ends_with_a_check(monkeypatch, keys, failing, exit_code):
         assert pushed.exit_code == exit_code, pushed.output
 
 
+@pytest.mark.release
 async def test_a_repeated_push_fails_again_but_a_deployment_of_the_good_files_does_not():
     async with deployments() as site:
         standby = site.members[1]
@@ -107,6 +108,7 @@ async def test_a_repeated_push_waits_for_the_trial_that_the_first_has_begun():
         assert site.serving() == FIRST
 
 
+@pytest.mark.release
 async def test_the_trial_outlasts_the_command_and_a_failover():
     async with deployments() as site:
         leader, standby, _ = site.members
@@ -134,6 +136,7 @@ async def test_the_command_waits_through_a_failover_for_a_slow_start():
         assert site.serving()["web"] == "slow 2"
 
 
+@pytest.mark.release
 async def test_after_two_bad_pushes_that_stay_a_rollback_takes_the_last_good_version():
     async with deployments(web={"on_failure": "retry"}) as site:
         leader, standby, _ = site.members
@@ -263,6 +266,7 @@ async def test_no_member_can_put_the_fallback_of_a_good_version_into_force():
         assert json.loads(pushed.stdout)["version"] == 3
 
 
+@pytest.mark.release
 async def test_a_failed_migration_that_stays_takes_no_later_service_down():
     """On the next node, `web` would wait for it."""
     async with deployments(dns=PREPARED) as site:
@@ -297,6 +301,7 @@ async def test_the_dates_that_a_deployment_gives_its_files_decide_nothing():
         assert (await site.config(standby, "push", "--yes")).exit_code == 0
 
 
+@pytest.mark.release
 async def test_a_version_is_not_good_until_its_stopped_service_has_run():
     async with deployments() as site:
         leader, standby, _ = site.members

@@ -67,6 +67,7 @@ async def test_the_directory_outlives_a_restart():
             os.close(mounted)
 
 
+@pytest.mark.release
 @simulated
 async def test_a_reload_opens_changes_and_closes_it():
     async with tls_cluster(formed=False) as cluster:
@@ -94,6 +95,7 @@ async def test_a_reload_opens_changes_and_closes_it():
         assert list(client.socket.parent.iterdir()) == []
 
 
+@pytest.mark.release
 @simulated
 async def test_a_directory_that_others_can_write_to_is_a_warning_and_stops_nothing():
     async with tls_cluster(formed=False) as cluster:

@@ -89,6 +89,7 @@ def test_data_is_never_taken_for_a_template():
         assert remark.plain_remedy().count("`") == remark.plain_remedy().count(text), kind.code()
 
 
+@pytest.mark.release
 def test_a_public_remedy_has_no_hidden_text():
     for kind in DECLARED.values():
         remark = example(kind)

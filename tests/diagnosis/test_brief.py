@@ -1,5 +1,6 @@
 """What `status` prints to stderr: who is affected, and each cause once with one action."""
 
+import pytest
 from msgspec.structs import replace
 
 from nefia.api.conditions import Condition, concerned_node
@@ -145,6 +146,7 @@ def test_an_ignored_warning_hides_nothing():
     assert len(folds(ignored, recorded(NodeUnfit("node-2", causes.DiskStalled().coded())))) == 2
 
 
+@pytest.mark.release
 def test_no_pair_of_conditions_loses_a_code():
     related = [it for it in DECLARED.values() if it.explains or it.follows_from]
     for kind in related:

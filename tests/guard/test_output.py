@@ -15,6 +15,8 @@ from nefia.guard.output.log_queue import MAX_LINES_OF_SERVICE
 from tests.guard.guard_driver import GuardProcess, guard, hook, shell
 from tests.waiting import until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def running(tmp_path: Path, monkeypatch):

@@ -5,6 +5,7 @@ import time
 from itertools import pairwise
 
 import msgspec
+import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -13,6 +14,8 @@ from nefia.guard.ipc import MAX_TAIL_ENTRIES, Answered, encode
 from nefia.guard.output.lines import MAX_LINE_BYTES, LineSplitter
 from nefia.guard.output.log_queue import MAX_LINES, MAX_LINES_OF_SERVICE, WINDOW_SECONDS, LogQueue
 from nefia.guard.output.tail import MAX_KEPT_BYTES, Tail
+
+pytestmark = pytest.mark.slow
 
 SECRETS = {"TOKEN": "Zq7Xw9Kp2Vb5Nj8R", "SHORT": "Üb9ßz", "PIN": "492817"}
 MASK = Mask(SECRETS.items())

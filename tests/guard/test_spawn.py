@@ -7,6 +7,8 @@ import pytest
 from tests.guard.guard_driver import guard, hook
 from tests.guard.hidden_processes import without
 
+pytestmark = pytest.mark.slow
+
 
 def test_sigterm_for_a_command_just_forked_is_not_for_the_guard(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

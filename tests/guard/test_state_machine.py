@@ -15,6 +15,8 @@ from tests.guard.guard_mutants import MUTANTS, Mutant, mutated
 from tests.guard.guard_world import Violation, simulate
 from tests.guard.orders import APP, SECRET, order, said
 
+pytestmark = pytest.mark.slow
+
 SEEDS = 150
 MUTANT_SEEDS = 400
 STEPS = 200

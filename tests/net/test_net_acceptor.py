@@ -435,6 +435,7 @@ async def test_large_messages_take_turns(autojump_clock: MockClock, here: Here) 
     assert len(set(heard)) == len(channels)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("guests", [0, 3])
 async def test_unfinished_frames_of_strangers_are_bounded(
     autojump_clock: MockClock, here: Here, guests: int

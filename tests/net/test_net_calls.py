@@ -118,6 +118,7 @@ async def test_a_witness_may_be_refused(autojump_clock, meshes):
         await one.ask("two", b"", call=call)
 
 
+@pytest.mark.release
 async def test_an_error_says_whether_the_request_was_sent(autojump_clock, meshes):
     one, two = await pair(meshes)
     Slow(two)
@@ -199,6 +200,7 @@ async def test_abandoned_calls_run_on_and_still_count(autojump_clock, meshes):
     assert await one.ask("two", b"quick") == b"quick"
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("how", ["cancel", "kill", "cut"])
 async def test_a_long_poll_ends_with_its_caller(autojump_clock, meshes, how):
     one, two = await pair(meshes)
@@ -228,6 +230,7 @@ async def test_a_revocation_ends_running_calls(autojump_clock, meshes, monkeypat
     assert isinstance(result[0], OutcomeUnknown)
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("cut_seconds", "both"), [(0.7, True), (0.7, False), (1.5, True), (1.5, False), (3.1, True)]
 )
@@ -254,6 +257,7 @@ async def test_after_a_cut_calls_continue_at_once_in_order_and_only_once(
     assert (running, len(two.events.requests)) == ([b"slow"], 1)
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("way", ["outgoing", "incoming"])
 async def test_a_stall_of_one_connection_fails_no_call(autojump_clock, meshes, way):
     one, two = await pair(meshes)
@@ -267,6 +271,7 @@ async def test_a_stall_of_one_connection_fails_no_call(autojump_clock, meshes, w
     assert two.events.requests.count(("one", request)) == 2
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("large", ["request", "answer"])
 async def test_a_black_hole_fails_only_the_large_call(autojump_clock, meshes, large):
     one, two = await pair(meshes)
@@ -301,7 +306,7 @@ async def test_a_call_that_is_alone_blocks_nothing(autojump_clock, meshes):
     assert len(meshes.net.between("one", "two")) == LANES + 1
 
 
-@pytest.mark.parametrize("seed", mostly_for_release(range(8), landing=2))
+@pytest.mark.parametrize("seed", mostly_for_release(range(8), landing=1))
 async def test_random_faults_neither_repeat_nor_reorder_nor_leak(autojump_clock, meshes, seed):
     random, net = Random(seed), meshes.net
     net.backs_off, net.delay_seconds, net.jitter_seconds = True, 0.001, 0.004
@@ -365,6 +370,7 @@ async def drain(channel):
     return received_bytes
 
 
+@pytest.mark.landing(first=4)
 @pytest.mark.parametrize(
     "pieces",
     [

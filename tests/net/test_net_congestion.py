@@ -110,6 +110,7 @@ async def test_a_long_path_keeps_the_kernels_own_window(nursery, monkeypatch):
     nursery.cancel_scope.cancel()
 
 
+@pytest.mark.release
 def test_a_congestion_control_that_the_kernel_lacks_is_no_error():
     script = "from nefia.net import congestion as c; c._BBR = b'none'; print(c.why_no_bbr())"
     said = subprocess.check_output([sys.executable, "-c", script], text=True)

@@ -10,9 +10,12 @@ from nefia.net.mesh import GOODBYE_SECONDS
 from tests.net.net_driver import Meshes, large
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.slow
+
 FEW_MILLISECONDS = 0.005
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("age_seconds", [0.001, 0.5, 30.0])
 async def test_a_killed_process_is_lost_within_milliseconds(
     autojump_clock: MockClock, meshes: Meshes, age_seconds: float
@@ -125,6 +128,7 @@ async def test_a_goodbye_waits_for_a_silent_peer_only_so_long(
     assert trio.current_time() - began == pytest.approx(GOODBYE_SECONDS)
 
 
+@pytest.mark.release
 async def test_a_network_partition_is_no_loss(autojump_clock: MockClock, meshes: Meshes) -> None:
     one, two, three = await meshes.connected("one", "two", "three")
     meshes.net.cut("one", "two")

@@ -248,6 +248,7 @@ async def test_signed_garbage_costs_the_lane_and_the_key(autojump_clock, by_hand
     assert (b.events.messages, b.mesh.garbage.connections) == ([], 1)
 
 
+@pytest.mark.release
 async def test_no_signed_bytes_crash_a_node(autojump_clock, by_hand) -> None:
     a, b, _ = by_hand
     random, bodies = Random(1), [MESSAGES.encode(message) for message in ALL]

@@ -161,6 +161,7 @@ async def test_the_number_of_waiting_frames_is_bounded(
     assert results.count(True) >= MAX_QUEUE_FRAMES - 10
 
 
+@pytest.mark.release
 async def test_idle_lanes_stay_up(autojump_clock: MockClock, meshes: Meshes) -> None:
     one, two = await meshes.connected("one", "two")
     await trio.sleep(300)

@@ -9,6 +9,8 @@ from nefia.net.dialer import reach
 from nefia.raft.messages import Heartbeat, HeartbeatReply
 from tests.net.net_driver import LANES, TIMEOUT_SECONDS, Meshes, Node, large, small
 
+pytestmark = pytest.mark.slow
+
 PROMPT_SECONDS = 0.05
 REPEAT_SECONDS = 0.025
 HEARTBEAT = Heartbeat(sender="a", recipient="b", term=1, round=1)
@@ -63,6 +65,7 @@ async def test_a_healthy_network_carries_no_datagram(autojump_clock, meshes, pai
     assert meshes.net.datagram_count == 0
 
 
+@pytest.mark.landing(first=2)
 @pytest.mark.parametrize("seconds", [0.3, 0.7, 1.0, 2.0])
 @pytest.mark.parametrize("ways", ["ab ba", "ab", "ba"])
 async def test_all_lanes_work_when_a_cut_ends(autojump_clock, meshes, pair, seconds, ways) -> None:
@@ -79,6 +82,7 @@ async def test_all_lanes_work_when_a_cut_ends(autojump_clock, meshes, pair, seco
     assert ("b" in a.events.replaced, "a" in b.events.replaced) == (True, True)
 
 
+@pytest.mark.landing(first=2)
 @pytest.mark.parametrize("seconds", [1.7, 3.3, 8.0])
 async def test_that_needs_no_leader_and_outlasts_the_lanes(
     autojump_clock, meshes, pair, seconds
@@ -150,6 +154,7 @@ async def test_no_datagram_is_lost_to_a_redial(autojump_clock, meshes, pair) -> 
     assert b.events.messages == [HEARTBEAT] * 600
 
 
+@pytest.mark.release
 async def test_a_lane_stays_if_no_new_one_can_be_made(autojump_clock, meshes, pair) -> None:
     meshes.net.handshake_bytes = 2000
     meshes.net.set_mtu("a", "b", 1000)
@@ -196,6 +201,7 @@ async def test_datagrams_that_overtake_each_other_show_no_cut(
     assert (meshes.net.dials, harm(*pair)) == ([], [])
 
 
+@pytest.mark.release
 async def test_a_slow_peer_is_not_redialled(autojump_clock, meshes, pair) -> None:
     a, b = pair
 
@@ -212,6 +218,7 @@ async def test_a_slow_peer_is_not_redialled(autojump_clock, meshes, pair) -> Non
     assert (meshes.net.dials, harm(a, b)) == ([], [])
 
 
+@pytest.mark.release
 async def test_an_mtu_black_hole_is_not_redialled(autojump_clock, meshes, pair) -> None:
     a, b = pair
     meshes.net.set_mtu("a", "b", 1000)
@@ -222,6 +229,7 @@ async def test_an_mtu_black_hole_is_not_redialled(autojump_clock, meshes, pair) 
     assert (meshes.net.dials, harm(a, b)) == ([], [])
 
 
+@pytest.mark.release
 async def test_datagrams_to_a_dead_machine_end(autojump_clock, meshes, pair) -> None:
     a, _ = pair
     meshes.net.cut("a", "b")

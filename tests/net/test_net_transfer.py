@@ -109,6 +109,7 @@ async def test_no_more_than_a_window_is_in_flight(pair: Pair, autojump_clock: Mo
     assert max(pair.reads) < 3 * BLOCK_BYTES
 
 
+@pytest.mark.release
 async def test_a_slow_finish_is_no_timeout(pair: Pair, autojump_clock: MockClock) -> None:
     async def take_long() -> None:
         await trio.sleep(10 * TIMEOUT_SECONDS)
@@ -140,6 +141,7 @@ async def test_a_frozen_follower_is_noticed(pair: Pair, autojump_clock: MockCloc
     assert trio.current_time() - began < 2 * TIMEOUT_SECONDS
 
 
+@pytest.mark.release
 async def test_a_network_partition_is_noticed(
     pair: Pair, autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
@@ -173,6 +175,7 @@ async def test_an_unknown_peer_is_an_error(pair: Pair, autojump_clock: MockClock
         await pair.leader.mesh.send_snapshot("stranger", b"offer", 1, pair.read)
 
 
+@pytest.mark.release
 async def test_a_new_one_ends_the_old(
     pair: Pair, autojump_clock: MockClock, nursery: trio.Nursery
 ) -> None:
@@ -205,6 +208,7 @@ async def outsider(pair: Pair) -> Channel:
     return channel
 
 
+@pytest.mark.release
 async def test_a_stranger_does_not_end_the_transfer_of_a_peer(
     pair: Pair, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:

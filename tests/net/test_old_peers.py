@@ -11,6 +11,8 @@ from nefia.state.codec import Malformed
 from tests.net.net_driver import LANES, small
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.slow
+
 
 async def test_an_old_peer_is_cut_off_until_it_is_upgraded(autojump_clock, meshes):
     new, old = meshes.nodes("new", "old")

@@ -83,6 +83,7 @@ async def test_a_long_readiness_is_not_decoded(cluster: Cluster, monkeypatch) ->
     assert not any(decoded)
 
 
+@pytest.mark.release
 async def test_the_report_of_the_largest_configuration_is_not_too_long(cluster: Cluster) -> None:
     network, text = ":".join(["ffff"] * 8) + "/127", "\N{SNOWMAN}" * MAX_REASON_CHARACTERS
     names = tuple(str(number).zfill(MAX_NAME_CHARACTERS) for number in range(MAX_SERVICES))

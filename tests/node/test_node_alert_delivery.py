@@ -135,6 +135,7 @@ async def test_a_lost_quorum_is_told_once_beside_a_deleted_mailbox(
     assert len(phone.inboxes["alice"]) == 1
 
 
+@pytest.mark.release
 async def test_each_server_sends_the_test(nodes: Cluster, phone: Phone) -> None:
     phone.broken.add("n3")
     assert await results(phone, "n2") == {"n1": "sent", "n2": "sent", "n3": "failed"}
@@ -162,6 +163,7 @@ async def test_a_lost_quorum_reaches_a_greylisted_recipient(nodes: Cluster, phon
     assert phone.inboxes["bob"] == phone.inboxes["alice"]
 
 
+@pytest.mark.release
 async def test_old_dead_messages_hide_no_new_failure(nodes: Cluster, monkeypatch) -> None:
     monkeypatch.setattr("nefia.alerts.courier.MAX_WAITING", 1)
     monkeypatch.setattr("nefia.alerts.courier.MAX_ATTEMPTS", 3)

@@ -23,6 +23,8 @@ from tests.node.cluster import SETTINGS, Cluster
 from tests.node.conditions import ALERTING, WITHOUT_ALL_CLEAR, reporting, rounds
 from tests.node.service_stubs import ServiceCluster
 
+pytestmark = pytest.mark.slow
+
 slow = pytest.mark.release
 
 

@@ -55,6 +55,7 @@ async def test_a_node_that_cannot_start_a_service_makes_way(services):
     assert not services.lives.overlaps()
 
 
+@pytest.mark.release
 async def test_two_failures_move_nothing(services):
     break_on(services, "b", "n1")
     await trio.sleep(1)
@@ -64,6 +65,7 @@ async def test_two_failures_move_nothing(services):
     assert leaders(services) == ["n1"]
 
 
+@pytest.mark.release
 async def test_a_common_fault_visits_each_node_once_for_each_configuration(services):
     break_on(services, "b", "n1", "n2", "n3")
     await trio.sleep(8)
@@ -76,6 +78,7 @@ async def test_a_common_fault_visits_each_node_once_for_each_configuration(servi
     assert leaders(services) == ["n1", "n2", "n3", "n1", "n2"]
 
 
+@pytest.mark.release
 async def test_a_common_fault_leaves_the_later_services_running(services):
     break_on(services, "a", "n1", "n2", "n3")
     await trio.sleep(8)
@@ -84,6 +87,7 @@ async def test_a_common_fault_leaves_the_later_services_running(services):
     assert [(life.node, life.service) for life in services.lives.running()] == [("n3", "b")]
 
 
+@pytest.mark.release
 async def test_later_services_wait_on_every_node_for_one_that_they_need(nodes, nursery):
     """A hook may be their firewall, or their disk."""
     services = ServiceCluster(nodes, nursery, names=())
@@ -95,6 +99,7 @@ async def test_later_services_wait_on_every_node_for_one_that_they_need(nodes, n
     assert (leaders(services), services.lives.lives) == (["n1", "n2", "n3"], [])
 
 
+@pytest.mark.release
 async def test_a_push_that_the_followers_install_first_moves_nothing(services):
     break_on(services, "b", "n1", "n2", "n3")
     await trio.sleep(6)
@@ -109,6 +114,7 @@ async def test_a_push_that_the_followers_install_first_moves_nothing(services):
     assert leaders(services) == ["n1", "n2", "n3"]
 
 
+@pytest.mark.release
 async def test_undoing_a_change_does_not_revive_the_failures_from_before_it(services):
     break_on(services, "b", "n1", "n2", "n3")
     await trio.sleep(6)
@@ -123,6 +129,7 @@ async def test_undoing_a_change_does_not_revive_the_failures_from_before_it(serv
     assert [each["fitness"] for each in members] == ["fit"] * 3
 
 
+@pytest.mark.release
 async def test_a_switchover_from_a_node_that_has_given_up_is_made_once(services):
     """It clears the target's failures, which must not start a second one beside it."""
     break_on(services, "b", "n1", "n2", "n3")
@@ -145,6 +152,7 @@ async def test_a_common_fault_does_not_pin_another_service(services, on_failure)
     assert leaders(services) == ["n1", "n2", "n3", "n1"]
 
 
+@pytest.mark.release
 async def test_a_new_service_that_cannot_start_does_not_take_the_later_ones_down(services):
     for name in ("n2", "n3", "n1"):
         await services.reload(name, C, A, B, D)
@@ -170,6 +178,7 @@ async def test_removing_a_service_that_all_have_given_up_on_moves_nothing(servic
     assert leaders(services) == ["n1", "n2", "n3"]
 
 
+@pytest.mark.release
 async def test_two_nodes_with_different_faults_do_not_take_turns(services):
     await services.cluster.ask("n1", "drain", id="n3")
     break_on(services, "b", "n2")
@@ -178,6 +187,7 @@ async def test_two_nodes_with_different_faults_do_not_take_turns(services):
     assert leaders(services) == ["n1", "n2"]
 
 
+@pytest.mark.release
 async def test_a_priority_does_not_bring_the_services_back_but_an_operator_does(
     services, monkeypatch
 ):
@@ -193,6 +203,7 @@ async def test_a_priority_does_not_bring_the_services_back_but_an_operator_does(
     assert services.cluster.up["n1"].node.member_health.placement.attempts == {}
 
 
+@pytest.mark.release
 async def test_an_automatic_switchover_tells_only_its_target_to_campaign(services, monkeypatch):
     """The transfer ends the lease, which cancels the task that has made it."""
     monkeypatch.setattr("nefia.state.cluster.placement.FIRST_FAILBACK_MS", 1000)
@@ -209,6 +220,7 @@ async def test_an_automatic_switchover_tells_only_its_target_to_campaign(service
     assert not [each for each in notices if getattr(each, "new", None) is Role.CANDIDATE]
 
 
+@pytest.mark.release
 async def test_a_node_that_comes_back_is_tried_too(services):
     services.cluster.crash("n3")
     break_on(services, "a", "n1", "n2")
@@ -257,6 +269,7 @@ async def test_a_fault_that_returns_needs_a_longer_run_to_be_forgotten(services,
         assert await fitness(services) == ["fit"] * 3
 
 
+@pytest.mark.release
 async def test_a_node_that_may_still_be_broken_becomes_fit_but_does_not_preempt(
     services, short_waits
 ):
@@ -279,6 +292,7 @@ async def test_a_broken_node_does_not_preempt_one_that_has_recovered(services, s
     assert await fitness(services) == ["fit"] * 3
 
 
+@pytest.mark.release
 async def test_a_suspect_leader_does_not_keep_trying_a_guard_that_refuses(services):
     await services.cluster.ask("n1", "drain", id="n3")
     break_on(services, "a", "n1")

@@ -42,6 +42,7 @@ async def test_batches_cause_no_fault_no_event_and_no_move(ends_batch, nodes, nu
     assert nodes.up["n1"].machine.history(1) == history
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("after_seconds", [0.005, START_SECONDS / 2])
 async def test_a_switchover_between_batches_moves_it(ends_batch, nodes, nursery, after_seconds):
     site = await formed(nodes, nursery)
@@ -53,6 +54,7 @@ async def test_a_switchover_between_batches_moves_it(ends_batch, nodes, nursery,
     assert not site.services.lives.overlaps()
 
 
+@pytest.mark.release
 async def test_no_batch_begins_while_a_push_is_installed(ends_batch, nodes, nursery):
     site = await formed(nodes, nursery)
     site.services.holds["n1"] = "a push is being installed"
@@ -64,6 +66,7 @@ async def test_no_batch_begins_while_a_push_is_installed(ends_batch, nodes, nurs
     assert site.on_n1["job"].runs
 
 
+@pytest.mark.release
 async def test_a_worker_that_cannot_begin_its_next_batch_moves(ends_batch, nodes, nursery):
     site = await Site(nodes, nursery, APP, evolve(WORKER, on_failure="auto")).form()
     site.break_for_good("job")

@@ -29,6 +29,7 @@ def test_of_two_clusters_one_gives_way() -> None:
     )
 
 
+@pytest.mark.release
 async def test_no_second_cluster_is_bootstrapped_where_a_peer_has_one(cluster: Cluster) -> None:
     await cluster.start("n4", peers=("gone", "n2"))
     with pytest.raises(OtherCluster) as refused:
@@ -55,6 +56,7 @@ async def test_init_is_proposed_only_where_no_peer_can_have_a_cluster(nodes: Clu
     assert (await nodes.ask("n1", "init"))["cluster_id"]
 
 
+@pytest.mark.release
 async def test_a_wiped_member_is_told_the_remedy(cluster: Cluster) -> None:
     """Both sides report it, and `init`, which a playbook may run, does not make it worse."""
     cluster.crash("n3")
@@ -73,6 +75,7 @@ async def test_a_wiped_member_is_told_the_remedy(cluster: Cluster) -> None:
     assert cluster.members() == {"n1": True, "n2": True, "n3": True}
 
 
+@pytest.mark.release
 async def test_of_two_members_a_wiped_one_is_told_that_it_cannot_be_removed(
     cluster: Cluster,
 ) -> None:
@@ -88,6 +91,7 @@ async def test_of_two_members_a_wiped_one_is_told_that_it_cannot_be_removed(
     assert "see nefia cluster recover" in seen.error
 
 
+@pytest.mark.release
 async def test_services_begin_once_the_peers_were_asked_and_not_in_a_stop(
     nodes: Cluster, nursery: trio.Nursery
 ) -> None:
@@ -125,6 +129,7 @@ async def test_a_node_without_peers_learns_of_the_other_cluster_when_probed(
     await nodes.until(lambda: {life.node for life in services.lives.running()} == {"n2"}, 30)
 
 
+@pytest.mark.release
 async def test_a_wiped_member_without_peers_learns_of_its_cluster_from_the_others(
     cluster: Cluster,
 ) -> None:

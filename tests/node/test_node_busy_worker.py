@@ -39,6 +39,7 @@ async def test_a_replaced_worker_has_stopped_only_when_its_job_has_ended(nodes, 
     assert not site.on_n1["job"].was_cut_short
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_replaced", [False, True])
 async def test_a_switchover_waits_openly_for_a_stopped_worker(nodes, nursery, is_replaced):
     site = await Site(nodes, nursery, IP, WORKER).form()
@@ -68,6 +69,7 @@ async def test_a_restore_interrupts_the_jobs(nodes, nursery):
     assert site.on_n1["job"].life.term > term
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("delay", [0, 0.3], ids=["at once", "the services stop first"])
 async def test_a_restore_that_ends_the_wait_of_a_switchover_blames_no_service(
     nodes, nursery, monkeypatch, delay

@@ -45,6 +45,7 @@ def repair(services, node):
     stub(services, node, DNS).broken = ""
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("on_failure", ["auto", "yield"])
 async def test_a_failed_service_moves_to_a_node_that_is_not_preferred(nodes, nursery, on_failure):
     services = await formed(nodes, nursery, evolve(CHECK, name="a", can_run_weight=20))
@@ -59,6 +60,7 @@ async def test_a_failed_service_moves_to_a_node_that_is_not_preferred(nodes, nur
     assert [life.node for life in services.lives.running()] == ["n2", "n2"]
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(("preferences", "tunnels"), [(1, 1), (12, 1), (0, 12)])
 async def test_no_name_server_drops_out_of_a_long_report(nodes, nursery, preferences, tunnels):
     own = [f"{n:032}" for n in range(preferences)]
@@ -87,6 +89,7 @@ async def test_a_failed_service_stays_until_another_node_can_run_it(services):
     assert leaders(services) == ["n1", "n3"]
 
 
+@pytest.mark.release
 async def test_a_service_returns_from_a_node_that_cannot_run_it(services):
     break_on(services, DNS, "n1")
     await run_on(services, "n2")

@@ -73,6 +73,7 @@ async def test_a_server_starts_only_after_its_migration(site):
     assert site.steps() == ["-c", "-a", "+a", "+c"]
 
 
+@pytest.mark.release
 async def test_a_failing_migration_keeps_the_new_code_from_serving(site):
     migrating = evolve(A, before_start=("true",), on_failure="retry")
     site.stub("a").config = migrating
@@ -88,6 +89,7 @@ async def test_a_failing_migration_keeps_the_new_code_from_serving(site):
     assert site.steps() == ["-c", "-a", "+a", "+c"]
 
 
+@pytest.mark.release
 async def test_a_second_push_during_the_migration_is_migrated_first(site):
     site.stub("a").start_seconds = 5
     site.change_files("ac")
@@ -99,6 +101,7 @@ async def test_a_second_push_during_the_migration_is_migrated_first(site):
     assert [step for step in site.steps() if step[0] == "+"] == ["+a", "+a", "+c"]
 
 
+@pytest.mark.release
 async def test_a_unit_reloads_in_its_turn(site):
     site.stub("a").start_seconds = 5
     site.make_unit("b")
@@ -108,6 +111,7 @@ async def test_a_unit_reloads_in_its_turn(site):
     assert site.steps() == ["-c", "-a", "+a", "(b", "b)", "+c"]
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("seed", range(12))
 async def test_any_mix_of_changes_keeps_the_order(site, seed):
     random = Random(seed)
@@ -135,6 +139,7 @@ async def test_any_mix_of_changes_keeps_the_order(site, seed):
     assert site.steps() == expected
 
 
+@pytest.mark.release
 async def test_a_start_that_a_reload_overtakes_is_no_failure_of_the_new_version(site):
     """As when a rollback arrives while a new leader makes its first start of the bad version."""
     leader = site.services.cluster.up["n1"].node.services

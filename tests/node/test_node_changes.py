@@ -85,6 +85,7 @@ async def test_a_follower_forwards(cluster: Cluster) -> None:
         assert found["task"]["id"] == task["id"]
 
 
+@pytest.mark.release
 async def test_a_payload_is_the_same_by_way_of_a_follower(cluster: Cluster) -> None:
     payload = [-0.0, 2**70, 0.1234567890123456789, 1e22, "\ud800", {"b": 1, "a": "\u2028"}]
     for name in ("n1", "n2"):
@@ -128,6 +129,7 @@ async def test_without_a_quorum_the_outcome_is_reported_as_unknown(cluster: Clus
     assert len((await cluster.ask(leader, "queue_list"))["tasks"]) == 1
 
 
+@pytest.mark.release
 async def test_a_change_that_a_new_leader_drops_was_not_made(cluster: Cluster) -> None:
     cluster.isolate("n1")
     call = cluster.begin("n1", "queue_push", payload="dropped")
@@ -142,6 +144,7 @@ async def test_a_change_that_a_new_leader_drops_was_not_made(cluster: Cluster) -
     assert [task["payload"] for task in tasks] == ["kept"]
 
 
+@pytest.mark.release
 async def test_a_change_of_a_deposed_leader_that_its_successor_has_is_acknowledged(
     cluster: Cluster,
 ) -> None:
@@ -203,6 +206,7 @@ async def test_reads_after_a_leader_change_show_all_that_was_acknowledged(cluste
     assert [task["payload"] for task in tasks] == list(range(10))
 
 
+@pytest.mark.release
 async def test_a_partitioned_leader_does_not_answer_from_its_old_state(
     cluster: Cluster,
 ) -> None:

@@ -68,6 +68,7 @@ async def test_what_keeps_services_from_starting_outweighs_any_can_run(nodes, nu
     assert leaders(services) == ["n1", "n3"]
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("weight", "passing", "failing"),
     [(-20, [100, 90, 50], 80), (20, [120, 110, 70], 100), (200, [255, 255, 250], 100)],
@@ -86,6 +87,7 @@ async def test_a_weighted_check_moves_the_services_at_once(
     assert {life.node for life in services.lives.running()} == {"n2"}
 
 
+@pytest.mark.release
 async def test_a_weight_that_leaves_the_highest_priority_moves_nothing(nodes, nursery):
     services = await form(nodes, nursery, proxy=-20)
     services.prefer("n1", 70)
@@ -94,6 +96,7 @@ async def test_a_weight_that_leaves_the_highest_priority_moves_nothing(nodes, nu
     assert leaders(services) == ["n1"]
 
 
+@pytest.mark.release
 async def test_a_weighted_check_overrides_an_operators_switchover(nodes, nursery):
     services = await form(nodes, nursery, proxy=-20)
     await nodes.ask("n1", "drain", id="n3")
@@ -145,6 +148,7 @@ async def test_a_flapping_check_that_moved_nothing_is_no_fault(
     assert nodes.up["n2"].node.member_health.placement.strikes.get("n1", Strikes()).count == 1
 
 
+@pytest.mark.release
 async def test_many_faults_delay_a_failover_only_for_a_while(nodes, nursery, monkeypatch):
     monkeypatch.setattr("nefia.node.placement.rule.MAX_SUSPICION_MS", 3000)
     services = await form(nodes, nursery, proxy=-100)
@@ -158,6 +162,7 @@ async def test_many_faults_delay_a_failover_only_for_a_while(nodes, nursery, mon
     assert leaders(services) == ["n1", "n2"]
 
 
+@pytest.mark.release
 async def test_the_end_of_a_shared_outage_moves_nothing(nodes, nursery):
     services = await form(nodes, nursery, proxy=-20)
     await fail(services, "proxy", "n3", "n2", "n1")
@@ -167,6 +172,7 @@ async def test_the_end_of_a_shared_outage_moves_nothing(nodes, nursery):
     assert leaders(services) == ["n1"]
 
 
+@pytest.mark.release
 async def test_a_small_weight_does_not_outweigh_the_priority_of_an_unfit_node(nodes, nursery):
     services = await form(nodes, nursery, upstream=0, minor=-1)
     services.prefer("n1", 200)
@@ -208,6 +214,7 @@ async def test_grave_failures_that_flap_move_leadership_between_unfit_nodes_ever
     await nodes.new_leader(leader, seconds=10)
 
 
+@pytest.mark.release
 async def test_the_status_and_the_history_name_a_failing_weighted_check(nodes, nursery):
     services = await form(nodes, nursery, proxy=-20, minor=-1)
     await fail(services, "proxy", "n1")

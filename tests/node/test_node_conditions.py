@@ -36,6 +36,8 @@ from tests.node.conditions import (
     told,
 )
 
+pytestmark = pytest.mark.slow
+
 OF_NODE = ReloadFailed(["a mistake"])
 OF_CLUSTER = RecheckOverdue("2h")
 LASTED = 18
@@ -82,6 +84,7 @@ def test_a_condition_about_another_member_is_the_same_whoever_reports_it() -> No
     assert {code for code in naming if ALERTING[code].scope == "node"} == about_itself
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("text", ["x" * 5000, "\x01" * 5000, "\udcff\n"], ids=len)
 def test_any_condition_fits_an_event_and_can_be_worded_from_it(text: str) -> None:
     for code, kind in ALERTING.items():
@@ -120,6 +123,7 @@ async def walk(cluster: Cluster, name: str, monkeypatch: pytest.MonkeyPatch) -> 
     assert len(beginnings) == len(expected - {"service_down", "log_in_repair"})
 
 
+@pytest.mark.release
 async def test_every_condition_of_a_leader_begins_and_ends_once(
     alone: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -156,6 +160,7 @@ async def test_a_brief_warning_is_shown_but_not_recorded(alone: Cluster) -> None
     assert changes(alone) == []
 
 
+@pytest.mark.release
 async def test_a_lasting_warning_is_written_once(alone: Cluster) -> None:
     reporting(alone.up["n1"], OF_NODE)
     await trio.sleep(LASTED)
@@ -242,6 +247,7 @@ async def test_an_open_condition_outlives_a_full_history(alone: Cluster) -> None
     assert told(alone) == ["-reload_failed n1"]
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(("error", "seconds"), [("it has failed", 20), ("", 125)])
 async def test_a_service_without_an_error_gets_time_to_start(
     alone: Cluster, error: str, seconds: int
@@ -271,6 +277,7 @@ async def run_task(
     return lease["id"]
 
 
+@pytest.mark.landing(first=2)
 @pytest.mark.parametrize("how", ["retried", "removed", "later success"])
 async def test_a_dead_task_alerts_until_it_is(alone: Cluster, how: str) -> None:
     task = await run_task(alone, succeeds=False)
@@ -290,6 +297,7 @@ async def test_a_dead_task_alerts_until_it_is(alone: Cluster, how: str) -> None:
     assert told(alone) == ["+tasks_dead", "-tasks_dead"]
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     "success", [{"exit_code": 0}, "any other result"], ids=["command", "other"]
 )
@@ -313,6 +321,7 @@ async def test_an_earlier_success_excuses_nothing_and_many_hosts_alert_once(alon
     assert "for 2 other hosts" in notice
 
 
+@pytest.mark.release
 async def test_another_hosts_dead_task_alerts_again_but_not_at_once(
     alone: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -376,6 +385,7 @@ async def test_a_followers_late_report_makes_no_all_clear_of_an_expiry(nursery, 
     assert told(nodes) == ["+tasks_dead"]
 
 
+@pytest.mark.release
 async def test_a_dead_task_outlasts_other_successes_and_a_restart(nursery: trio.Nursery) -> None:
     alone = await with_retention(nursery, 60)
     task = await run_task(alone, succeeds=False, payload="invoice 1")

@@ -8,6 +8,8 @@ from nefia.state.cluster.events import what_happened
 from tests.node.service_stubs import ServiceCluster
 from tests.node.staged_tenure import COMMAND, ServingNode
 
+pytestmark = pytest.mark.slow
+
 RUNS = ["ServiceRuns", "ServicesRunning"]
 CRASH = "ServiceFailure"
 
@@ -24,6 +26,7 @@ def story(node):
     return [type(each).__name__ for each in node.events]
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("runs_for", [0.1, 45])
 async def test_two_hours_of_crashes_keep_their_first_cause(nursery, runs_for):
     node = await crashing(nursery, runs_for=runs_for)

@@ -429,6 +429,7 @@ async def test_a_node_without_the_share_is_a_fault_and_is_passed_over(shared):
     await holds(shared, {"files": "n3"})
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(("has_mount_point", "missing"), [(False, "no directory"), (True, "token")])
 async def test_a_switchover_to_a_node_without_the_share_works_right_after_its_remedy(
     shared, has_mount_point, missing
@@ -523,6 +524,7 @@ async def test_a_node_that_loses_the_lead_does_not_say_that_the_services_stay(sh
     await holds(shared, {"files": "n2"}, seconds=0)
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("action", ["drain", "remove_peer"])
 async def test_a_drain_or_a_removal_first_tries_the_stop_of_a_unit_that_may_save(shared, action):
     fault = DataUndeclared("files", ("/var/lib/files",), "/var/lib/files/rows", (UPLOADS,))
@@ -650,6 +652,7 @@ async def test_a_start_fails_as_soon_as_its_share_has_gone(behind_hook):
     assert starts_of_files(behind_hook).count("n1") == 1
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("seconds", [0, 100])
 async def test_a_migration_whose_share_has_gone_is_no_success(behind_hook, seconds):
     async def migrate(tenure):

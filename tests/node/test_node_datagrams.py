@@ -23,6 +23,7 @@ async def cut_all(cluster: Cluster, seconds: float) -> None:
     cluster.heal()
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("blocks_udp", [False, True])
 async def test_the_lease_outlasts_a_brief_cut_by_udp(cluster, blocks_udp) -> None:
     cluster.net.blocks_udp = blocks_udp

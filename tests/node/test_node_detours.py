@@ -51,6 +51,7 @@ async def test_the_witness_waits_for_the_better_server_to_catch_up(services):
     assert leaders(services) == ["n1", "witness", "n2"]
 
 
+@pytest.mark.release
 async def test_a_service_that_keeps_failing_moves_through_the_witness_too(services):
     services.cluster.cut("n1", "n2")
     break_on(services, "a", "n1")
@@ -96,6 +97,7 @@ async def test_a_server_that_recovers_behind_the_partition_is_noticed(services):
     assert serving(services) == {"n2"}
 
 
+@pytest.mark.release
 async def test_a_partition_alone_moves_nothing(services):
     services.cluster.cut("n1", "n2")
     services.prefer("n2", 90)

@@ -111,6 +111,7 @@ async def test_neither_its_priority_nor_a_suspect_alternative_gives_it_the_servi
     assert [each.node_id for each in cluster.leaderships] == ["n1", "n3"]
 
 
+@pytest.mark.release
 async def test_it_is_refused_by_name_unless_no_other_node_is_eligible(services):
     cluster = services.cluster
     with pytest.raises(CannotServe, match=r"n2 differs from .* change: services\[0\].address"):

@@ -85,6 +85,7 @@ async def test_a_time_without_services_is_no_downtime(nodes, nursery):
     assert await only_record(services, since) == "n1 to n2: switchover"
 
 
+@pytest.mark.release
 async def test_a_power_loss_shows_everywhere(services):
     with capture_logs() as logs:
         said = await only_record(services, power_off(services, "n1"), early=HEARTBEAT_SECONDS)
@@ -103,6 +104,7 @@ async def test_a_power_loss_shows_everywhere(services):
     assert f"\nnefia_last_failover_downtime_seconds {seconds}\n" in metrics
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("run_seconds", [0.1, 3])
 async def test_a_crash_loop_is_one_downtime_unless_its_runs_last(services, run_seconds):
     crashes = []
@@ -116,6 +118,7 @@ async def test_a_crash_loop_is_one_downtime_unless_its_runs_last(services, run_s
     await only_record(services, crashes[0] if run_seconds < 1 else crashes[-1])
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("has_crashed_before", [False, True])
 async def test_a_crash_does_not_continue_an_operators_restart(services, has_crashed_before):
     one, other = services.guards["n1"].services
@@ -131,6 +134,7 @@ async def test_a_crash_does_not_continue_an_operators_restart(services, has_cras
     await only_record(services, since)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("leaves", [False, True])
 async def test_a_switchover_counts_from_the_first_stop(services, leaves):
     services.guards["n1"].services[0].stop_seconds = 1.5
@@ -171,6 +175,7 @@ async def test_a_leader_that_records_no_switchover_is_asked_why(services, reason
     assert any(f": resignation ({reason}); services down " in each for each in said)
 
 
+@pytest.mark.release
 async def test_a_resignation_is_recorded_although_the_node_does_not_answer(services):
     async def hang(*_):
         await trio.sleep_forever()
@@ -182,6 +187,7 @@ async def test_a_resignation_is_recorded_although_the_node_does_not_answer(servi
     assert f"n1 resigned as leader: {NotTold()}" in await history_of(services)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "detail",
     [
@@ -210,6 +216,7 @@ async def test_a_failing_service_counts_from_its_first_failure_over_all_attempts
     assert said == "n1 to n3: switchover (a has failed on it 3 times in a row)"
 
 
+@pytest.mark.release
 async def test_a_successor_that_dies_before_its_services_run_is_named_too(services):
     services.guards["n2"].services[0].start_seconds = 5.0
     since = trio.current_time()
@@ -229,6 +236,7 @@ async def test_a_successor_that_was_partitioned_asks_the_others(services):
     assert services.cluster.leader == "n2"
 
 
+@pytest.mark.release
 async def test_a_heartbeat_that_a_frozen_member_reads_late_does_not_shorten_it(services):
     services.cluster.pause("n3")
     await trio.sleep(0.3)
@@ -241,6 +249,7 @@ async def test_a_heartbeat_that_a_frozen_member_reads_late_does_not_shorten_it(s
     await only_record(services, since, early=HEARTBEAT_SECONDS)
 
 
+@pytest.mark.release
 async def test_a_lost_quorum_is_measured_by_the_only_node_that_remembers(services):
     services.cluster.crash("n2")
     services.cluster.crash("n3")
@@ -251,6 +260,7 @@ async def test_a_lost_quorum_is_measured_by_the_only_node_that_remembers(service
     assert said == f"n1 to {services.cluster.leader}: leadership was lost"
 
 
+@pytest.mark.release
 async def test_the_record_sums_up_the_devices_of_all_tunnels(services):
     async def count(_since, _deadline):
         await trio.sleep(0.5)
@@ -265,6 +275,7 @@ async def test_the_record_sums_up_the_devices_of_all_tunnels(services):
     assert failover.devices.within_ms - failover.downtime_ms == pytest.approx(500, abs=30)
 
 
+@pytest.mark.release
 async def test_a_lapse_while_the_devices_are_counted_keeps_the_record(services):
     async def count(_since, _deadline):
         await trio.sleep_forever()
@@ -280,6 +291,7 @@ async def test_a_lapse_while_the_devices_are_counted_keeps_the_record(services):
     assert failover.downtime_ms < 1000
 
 
+@pytest.mark.release
 async def test_nobody_knows_the_downtime_after_all_nodes_were_off(services):
     for name in ("n1", "n2", "n3"):
         services.cluster.crash(name)

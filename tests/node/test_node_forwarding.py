@@ -72,6 +72,7 @@ async def test_each_change_gets_its_own_result(cluster):
     assert claim["result"]["task"]["id"] == "1"
 
 
+@pytest.mark.release
 async def test_a_lost_answer_names_the_request_id_soon_after_the_next_election(cluster):
     await cluster.push("n2", 0, forward=True)
     cluster.isolate("n1")
@@ -86,6 +87,7 @@ async def test_a_lost_answer_names_the_request_id_soon_after_the_next_election(c
     assert (len(generated.details["request_id"]), given.details["request_id"]) == (32, "mine")
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("is_overtaken", [False, True])
 async def test_a_change_that_a_deposed_leader_drops_overtakes_none(
     cluster, monkeypatch, is_overtaken
@@ -111,6 +113,7 @@ async def test_a_follower_passes_no_batch_on(cluster):
     assert json.loads(answer)["error"]["code"] == "not_leader"
 
 
+@pytest.mark.landing(first=2)
 @pytest.mark.parametrize(
     ("line", "error"),
     [
@@ -126,6 +129,7 @@ async def test_a_batch_with_anything_but_changes_is_refused_whole(cluster, line,
     assert cluster.up["n1"].raft.log.last_index == index
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     "answer",
     [
@@ -155,6 +159,7 @@ async def test_large_answers_to_small_changes_fit_their_batches(cluster):
     assert {type(result) for _, result in answers} == {Raw}
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("named", [False, True])
 async def test_claims_whose_answers_find_no_room_return_their_tasks(cluster, monkeypatch, named):
     monkeypatch.setattr(callee, "MAX_HELD_BYTES", 1_000_000)
@@ -178,6 +183,7 @@ async def test_claims_whose_answers_find_no_room_return_their_tasks(cluster, mon
         assert (task.state, task.attempt) == (("leased", 1) if task.id in got else ("pending", 0))
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("way", ["batch", "alone"])
 async def test_the_next_leader_sends_no_client_to_itself(cluster, monkeypatch, way):
     old, follower = cluster.up["n1"], cluster.up["n2"]

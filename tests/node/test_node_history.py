@@ -59,6 +59,7 @@ async def test_the_history_records_how_the_cluster_was_formed(cluster: Cluster) 
     assert [event["number"] for event in events] == list(range(1, 7))
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("how", "why"),
     [
@@ -82,6 +83,7 @@ async def test_the_history_records_each_election_and_its_reason(
     assert event["detail"].startswith(why)
 
 
+@pytest.mark.release
 async def test_a_second_round_is_recorded_with_the_reason_of_the_first(cluster: Cluster) -> None:
     """By then no leader is known, which would not be a helpful reason."""
     cluster.crash("n1")
@@ -114,6 +116,7 @@ async def test_operators_reasons_are_kept(cluster: Cluster) -> None:
         await cluster.ask("n2", "remove_peer", id="n3", reason="x" * 201)
 
 
+@pytest.mark.release
 async def test_all_nodes_hold_and_keep_the_same_history(cluster: Cluster) -> None:
     before = await history(cluster)
     await cluster.until(cluster.is_calm)
@@ -138,6 +141,7 @@ async def test_a_moved_member_is_recorded(nodes: Cluster) -> None:
     assert (event["detail"], event["reason"]) == ("now at n2:9800", "new rack")
 
 
+@pytest.mark.release
 async def test_an_older_node_gets_no_vote_in_a_newer_cluster(nodes: Cluster) -> None:
     """It could not read the existing log."""
     await nodes.form("n1")
@@ -159,6 +163,7 @@ async def test_an_older_node_gets_no_vote_in_a_newer_cluster(nodes: Cluster) -> 
     assert nodes.members() == {"n1": True}
 
 
+@pytest.mark.release
 async def test_the_level_rises_once_the_last_voter_is_upgraded(nodes, monkeypatch) -> None:
     """Until then, no leader proposes an entry that an older node cannot read."""
     monkeypatch.setattr(ChangeTogether, "level", FEATURES)
@@ -176,6 +181,7 @@ async def test_the_level_rises_once_the_last_voter_is_upgraded(nodes, monkeypatc
     await nodes.until(lambda: nodes.up[leader].raft.log.configuration.features == FEATURES)
 
 
+@pytest.mark.release
 async def test_a_downgrade_counts_until_the_last_voter_is_upgraded(nodes: Cluster) -> None:
     """Otherwise the level would rise while the downgraded voter cannot follow."""
     older = evolve(SETTINGS, features=OLDEST_LEVEL)
@@ -224,6 +230,7 @@ async def test_an_older_node_does_not_start_on_a_newer_snapshot(nodes: Cluster) 
         await nodes.restart("n2")
 
 
+@pytest.mark.release
 async def test_an_older_node_takes_no_newer_snapshot(nodes: Cluster) -> None:
     """It would mistake the records that it cannot read for corruption."""
     nodes.settings = evolve(SETTINGS, snapshots=FEW)
@@ -256,6 +263,7 @@ def _features(cluster: Cluster, leader: str, name: str) -> int:
     return member.features if member else -1
 
 
+@pytest.mark.release
 async def test_a_dry_run_shows_the_quorum_and_changes_nothing(cluster: Cluster) -> None:
     await cluster.start("n4")
     before = cluster.up["n1"].raft.log.last_index
@@ -313,6 +321,7 @@ async def with_cleanup(nodes: Cluster, *names: str) -> None:
     await nodes.form(*names)
 
 
+@pytest.mark.release
 async def test_a_dead_peer_is_removed_when_its_time_is_up(nodes: Cluster) -> None:
     await with_cleanup(nodes, "n1", "n2", "n3", "n4")
     nodes.crash("n4")
@@ -325,6 +334,7 @@ async def test_a_dead_peer_is_removed_when_its_time_is_up(nodes: Cluster) -> Non
     assert event["reason"] == "silent for 12s (dead_peer_cleanup)"
 
 
+@pytest.mark.release
 async def test_cleanup_leaves_enough_voters_and_takes_learners(nodes: Cluster) -> None:
     await with_cleanup(nodes, "n1", "n2", "n3")
     await nodes.ask("n1", "add_peer", id="n4", addr="n4:9700", preflight=False, wait=False)
@@ -358,6 +368,7 @@ async def test_without_the_setting_nobody_is_removed(cluster: Cluster) -> None:
     assert len(cluster.members()) == 4
 
 
+@pytest.mark.release
 async def test_the_history_records_the_calling_user_and_member(cluster: Cluster) -> None:
     """That includes forwarded requests. Changes that nefia makes itself have no caller."""
     set_caller("uid 7")
@@ -409,6 +420,7 @@ async def test_a_return_is_recorded_by_any_leader_and_never_outlasts_the_member(
     assert said_about(cluster, "n3", *kinds) == [*kinds, *kinds]
 
 
+@pytest.mark.release
 async def test_an_unfit_member_has_a_cause_and_its_recovery_is_recorded(cluster):
     health, failing = cluster.up["n3"].node.member_health, (FailedCheck("can_run", "a"),)
     health.update(reason="a cannot run", failing=failing)

@@ -110,6 +110,7 @@ async def test_a_yielding_service_that_fails_everywhere_leaves_the_data_in_servi
     assert (site.running(), moves(site)) == ({"shop": "n1"}, moves_so_far)
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("service", [PLAIN, YIELDING], ids=["auto", "yield"])
 async def test_a_failure_moves_the_others_while_the_holder_is_away(nursery, service):
     site = await pinned(nursery, SHOP, service)
@@ -120,6 +121,7 @@ async def test_a_failure_moves_the_others_while_the_holder_is_away(nursery, serv
     await site.until(lambda: has_left(site, "n1", first), 5)
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("services", "broken"),
     [((SHOP, PLAIN), "plain"), ((evolve(SHOP, on_failure="yield"), PLAIN), "shop")],
@@ -194,6 +196,7 @@ async def test_a_holder_that_has_failed_still_proves_itself(nursery, failure):
     assert has_left(site, "n1")
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("features", [SAFE_DEFAULTS_LEVEL, None])
 async def test_only_beside_0_10_0_do_the_other_nodes_count_as_unfit(nursery, features):
     """A leader of that release knows no other reason to stay with the data."""

@@ -27,6 +27,7 @@ async def events(cluster):
     return [(e["code"], e["asked_by"]) for e in found if e["node_id"] == "n4"]
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("inviter", ["n1", "n2"])
 async def test_an_invitation_and_its_first_use_are_recorded_with_the_user(cluster, inviter):
     record = cluster.up[inviter].node.invitations.record
@@ -45,6 +46,7 @@ async def test_an_invitation_waits_for_an_election_but_needs_a_majority(cluster)
         await cluster.up["n2"].node.invitations.record(INVITE)
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("if_needed", [False, True])
 async def test_a_node_that_never_became_a_member_is_revoked(cluster, if_needed):
     record, node = cluster.up["n2"].node.invitations.record, cluster.up["n1"].node

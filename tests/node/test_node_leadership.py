@@ -47,6 +47,7 @@ async def test_it_ends_before_leadership_is_transferred(cluster: Cluster) -> Non
     assert last_leadership(cluster, "n1").periods[-1][1] <= trio.current_time() - 0.09
 
 
+@pytest.mark.release
 async def test_a_transfer_that_outlasts_its_request_is_not_called_aborted(cluster: Cluster) -> None:
     raft = cluster.up["n1"].raft
     raft.options = evolve(raft.options, election_timeout=15.0)
@@ -64,6 +65,7 @@ async def test_a_transfer_that_outlasts_its_request_is_not_called_aborted(cluste
     assert failed.value.changed == "unknown"
 
 
+@pytest.mark.release
 async def test_it_lasts_through_changes_of_the_members(cluster: Cluster) -> None:
     before = len(cluster.leaderships)
     await cluster.ask("n1", "remove_peer", id="n3")
@@ -73,6 +75,7 @@ async def test_it_lasts_through_changes_of_the_members(cluster: Cluster) -> None
     assert last_leadership(cluster, "n1").periods[-1][1] > trio.current_time()
 
 
+@pytest.mark.release
 async def test_a_frozen_leader_does_not_act_when_it_wakes(cluster: Cluster) -> None:
     cluster.pause("n1")
     await cluster.new_leader("n1")
@@ -107,6 +110,7 @@ async def form_with_witness(nodes: Cluster) -> None:
     await nodes.form("n1", "n2", "n3")
 
 
+@pytest.mark.release
 async def test_a_witness_leaves_the_lead_to_others(nodes: Cluster) -> None:
     await form_with_witness(nodes)
     for leader, other in 3 * [("n1", "n2"), ("n2", "n1")]:
@@ -116,6 +120,7 @@ async def test_a_witness_leaves_the_lead_to_others(nodes: Cluster) -> None:
         await nodes.until(nodes.is_calm)
 
 
+@pytest.mark.release
 async def test_a_witness_also_defers_when_the_leader_falls_silent(nodes: Cluster) -> None:
     await form_with_witness(nodes)
     nodes.isolate("n1")
@@ -124,6 +129,7 @@ async def test_a_witness_also_defers_when_the_leader_falls_silent(nodes: Cluster
     await nodes.until(nodes.is_calm)
 
 
+@pytest.mark.release
 async def test_a_witness_leads_when_nobody_else_can_and_then_transfers_leadership(
     nodes: Cluster,
 ) -> None:

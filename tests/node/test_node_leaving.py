@@ -4,6 +4,7 @@ import pytest
 import trio
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("all_run", [True, False])
 async def test_the_successor_needs_a_majority_without_the_old_leader(cluster, all_run):
     node = cluster.up["n1"].node

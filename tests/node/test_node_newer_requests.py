@@ -8,6 +8,7 @@ from tests.node.cluster import Cluster
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("request_", "kind", "lacking"),
     [

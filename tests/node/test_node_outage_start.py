@@ -49,6 +49,7 @@ async def test_the_downtime_begins_when_the_uplink_is_lost(nodes, services, unpl
     assert recorded == pytest.approx(real, abs=INTERVAL_SECONDS + 0.1)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("seconds", [2.5, 12], ids=["unconfirmed", "long ago"])
 async def test_a_loss_that_has_moved_nothing_is_no_part_of_a_switchover(
     nodes, services, unplugged, seconds

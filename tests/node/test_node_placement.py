@@ -57,6 +57,7 @@ async def test_every_member_knows_why_another_is_ineligible(services: ServiceClu
     await known(services, "n3", "FIT")
 
 
+@pytest.mark.release
 async def test_a_leader_whose_clients_cannot_reach_it_makes_way(services: ServiceCluster) -> None:
     down = trio.current_time()
     services.links_down["n1"].set(True)
@@ -74,6 +75,7 @@ async def test_a_dead_interface_of_a_follower_moves_nothing(services: ServiceClu
     await run_on(services, "n3")
 
 
+@pytest.mark.release
 async def test_a_suspect_successor_does_not_wait_for_the_leader_that_vanished(
     services: ServiceCluster,
 ) -> None:
@@ -126,6 +128,7 @@ async def test_a_drained_node_stops_serving(services: ServiceCluster) -> None:
     assert not services.lives.overlaps()
 
 
+@pytest.mark.release
 async def test_the_only_node_with_the_newest_entries_leads_although_drained(
     services: ServiceCluster,
 ) -> None:
@@ -141,6 +144,7 @@ async def test_the_only_node_with_the_newest_entries_leads_although_drained(
     assert "n3" not in {life.node for life in services.lives.lives}
 
 
+@pytest.mark.release
 async def test_the_last_eligible_node_is_not_drained(services: ServiceCluster) -> None:
     cluster = services.cluster
     for name in ("n2", "n3"):
@@ -159,6 +163,7 @@ async def test_the_last_eligible_node_is_not_drained(services: ServiceCluster) -
     await run_on(services, "n2")
 
 
+@pytest.mark.release
 async def test_the_last_eligible_node_is_not_removed(services: ServiceCluster) -> None:
     cluster = services.cluster
     for name in ("n2", "n3"):
@@ -171,6 +176,7 @@ async def test_the_last_eligible_node_is_not_removed(services: ServiceCluster) -
     assert (await cluster.ask("n1", "remove_peer", id="n1", force=True))["changed"]
 
 
+@pytest.mark.release
 async def test_a_transfer_to_an_ineligible_node_is_refused(
     services: ServiceCluster,
 ) -> None:
@@ -194,6 +200,7 @@ async def test_a_transfer_to_the_leader_changes_nothing(services: ServiceCluster
         await cluster.ask("n2", "transfer_leader", to="n2")
 
 
+@pytest.mark.release
 async def test_nothing_stops_for_a_successor_that_lags(services: ServiceCluster) -> None:
     cluster, before = services.cluster, [*services.lives.lives]
     cluster.disks["n2"].stall()
@@ -252,6 +259,7 @@ async def test_a_flapping_interface_rarely_moves_the_services(
     assert not services.lives.overlaps()
 
 
+@pytest.mark.release
 async def test_a_service_is_stopped_on_whichever_node_leads(services: ServiceCluster) -> None:
     cluster = services.cluster
     answer = await cluster.ask("n1", "service_stop", name="a")
@@ -267,6 +275,7 @@ async def test_a_service_is_stopped_on_whichever_node_leads(services: ServiceClu
     assert len(services.lives.running()) == 2
 
 
+@pytest.mark.release
 async def test_a_failing_service_that_is_stopped_blocks_no_leader(
     services: ServiceCluster,
 ) -> None:
@@ -281,6 +290,7 @@ async def test_a_failing_service_that_is_stopped_blocks_no_leader(
     assert [life.service for life in services.lives.running()] == ["b"]
 
 
+@pytest.mark.release
 async def test_a_successor_whose_disk_hangs_is_passed_over(services: ServiceCluster) -> None:
     services.cluster.disks["n2"].stall()
     services.links_down["n1"].set(True)
@@ -334,6 +344,7 @@ async def test_drain_answers_when_nothing_runs(nodes: Cluster, nursery: trio.Nur
     assert not services.lives.running()
 
 
+@pytest.mark.release
 async def test_a_node_that_has_just_started_neither_gets_the_lead_nor_counts_as_failed(
     services: ServiceCluster,
 ) -> None:
@@ -350,6 +361,7 @@ async def test_a_node_that_has_just_started_neither_gets_the_lead_nor_counts_as_
     assert "n2" not in cluster.up["n1"].node.member_health.placement.strikes
 
 
+@pytest.mark.release
 async def test_a_refused_transfer_forgives_nothing(services: ServiceCluster) -> None:
     services.links_down["n2"].set(True)
     await trio.sleep(1)
@@ -358,6 +370,7 @@ async def test_a_refused_transfer_forgives_nothing(services: ServiceCluster) -> 
     assert "n2" in services.cluster.up["n1"].node.member_health.placement.strikes
 
 
+@pytest.mark.release
 async def test_a_transfer_to_a_recently_failed_node_is_not_undone(services: ServiceCluster) -> None:
     await services.cluster.ask("n1", "drain", id="n3")
     for is_down in (True, False):
@@ -368,6 +381,7 @@ async def test_a_transfer_to_a_recently_failed_node_is_not_undone(services: Serv
     assert services.cluster.leader == "n2"
 
 
+@pytest.mark.release
 async def test_a_service_that_the_leader_adds_is_missed_on_others(services: ServiceCluster) -> None:
     cluster = services.cluster
     await trio.sleep(2)
@@ -381,6 +395,7 @@ async def test_a_service_that_the_leader_adds_is_missed_on_others(services: Serv
     ]
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     "lie",
     ['{"count": -9}', '{"count": 9999}', f'{{"suspect_until_ms": {10**400}}}'],

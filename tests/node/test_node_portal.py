@@ -32,6 +32,7 @@ async def test_a_portal_that_keeps_failing_is_only_restarted(services):
     assert view.failures > 3
 
 
+@pytest.mark.release
 async def test_a_slow_portal_does_not_count_as_downtime(services):
     stub(services, "n2", PORTAL).start_seconds = 5
     await services.cluster.ask("n1", "transfer_leader", to="n2")

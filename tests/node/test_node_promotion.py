@@ -56,6 +56,7 @@ async def test_other_changes_wait_only_briefly_for_a_tenure_that_cannot_begin(se
     assert HOLD_SECONDS <= at - new.raft.leader.began_at < 2 * HOLD_SECONDS
 
 
+@pytest.mark.release
 async def test_a_suspect_successor_does_not_wait_for_a_predecessor_that_has_exited(
     services,
 ) -> None:

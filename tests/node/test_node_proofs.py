@@ -81,6 +81,7 @@ async def test_a_node_that_receives_no_greeting_reports_it(proofs: FenceProofs) 
     assert "UDP from n1" in str(proofs.warning)
 
 
+@pytest.mark.release
 async def test_a_port_that_is_taken_is_reported_and_waited_for(
     cluster: Cluster, proofs: FenceProofs
 ) -> None:

@@ -98,6 +98,7 @@ def test_too_many_are_refused_until_some_are_in_the_log() -> None:
     assert len(ends) == 2
 
 
+@pytest.mark.release
 def test_beyond_the_limit_a_client_gets_its_share_up_to_twice_the_limit() -> None:
     proposals, waiting = Proposals(), []
     for client in range(6):

@@ -69,6 +69,7 @@ async def test_a_service_with_other_files_restarts(services):
     assert steps(services, began) == ["-b", "+b"]
 
 
+@pytest.mark.release
 async def test_files_that_change_during_a_start_are_not_missed(services):
     stub = services.guards["n1"].services[1]
     stub.start_seconds = 1.0
@@ -80,6 +81,7 @@ async def test_files_that_change_during_a_start_are_not_missed(services):
     assert steps(services, began) == ["+b", "-b", "+b"]
 
 
+@pytest.mark.release
 async def test_a_service_that_an_operator_has_stopped_stays_stopped(services):
     await services.cluster.ask("n1", "service_stop", name="b")
     await services.reload("n1", A, evolve(B, run=("false",)), C, D)
@@ -96,6 +98,7 @@ async def test_a_stopped_service_that_is_removed_and_added_again_starts(services
     await runs(services, "n1", "abc")
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("pause", [0, 0.005, 0.015])
 async def test_the_last_of_many_reloads_wins(services, pause):
     for configs in [(A, D), (evolve(D, run=("x",)), B), (), (C, A), (A, evolve(D, run=("y",)))]:
@@ -166,6 +169,7 @@ async def test_a_leader_without_services_releases_its_tenure(services):
     assert not services.cluster.up["n1"].machine.service_lease.held
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("ending", ["crash", "deaf guard", "stop without the guard"])
 async def test_the_first_guard_joins_the_running_tenure(nodes, nursery, ending):
     services = ServiceCluster(nodes, nursery)
@@ -226,6 +230,7 @@ async def test_a_node_that_is_held_starts_nothing_and_makes_way(services):
     )
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("change", ["removed", "replaced", "files"])
 async def test_a_reload_during_a_retry_shows_none_of_the_old_failures(services, change):
     """`config push` takes a failure that it sees afterwards for one of the new configuration."""

@@ -108,6 +108,7 @@ NEEDS_NOT = {
 }
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("case", NEEDS)
 async def test_a_service_waits_for_a_broken_one_that_it_needs(nodes, nursery, case):
     site = await Lone(nodes, nursery, *NEEDS[case], broken={"first"}).form()
@@ -187,6 +188,7 @@ async def test_a_tunnel_does_not_await_broken_services_to_call_its_devices(nodes
 # A worker's failures.
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("services", "moves"),
     [
@@ -206,6 +208,7 @@ async def test_a_broken_worker_moves_only_workers_by_default(nodes, nursery, ser
     assert leaders(site.services) == (["n1", "n2"] if moves else ["n1"])
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("app", "moves"),
     [

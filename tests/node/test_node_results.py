@@ -88,6 +88,7 @@ async def test_a_leader_that_writes_out_of_step_with_an_equal_disk_stays(service
     assert leaders(services) == ["n1"]
 
 
+@pytest.mark.release
 async def test_the_surveys_end_with_the_stall(services, nodes):
     stall(nodes, "n1")
     await nodes.push("n1", 1)
@@ -120,6 +121,7 @@ async def test_cuts_that_all_nodes_share_move_nothing(services, nodes):
     assert "lost its majority 5 times" in warning(nodes, "n1")
 
 
+@pytest.mark.release
 async def test_cuts_that_interrupt_nothing_never_count(nodes, nursery):
     services = await formed(nodes, nursery, TUNNEL)
     await flap(nodes, 5, seconds=0.55, pause=0.3)
@@ -192,6 +194,7 @@ async def test_a_late_probe_is_no_black_hole_while_disks_are_slow(services, node
         assert "MTU" not in warning(nodes, "n1")
 
 
+@pytest.mark.release
 async def test_a_resignation_waits_a_moment_for_the_better_voter(services, nodes):
     await nodes.ask("n1", "drain", id="n2")
     delay_calls(nodes.up["n3"].node.calls, 0.15)

@@ -76,6 +76,7 @@ async def test_a_move_for_a_weighted_check_waits_while_the_others_serve(nodes, n
     assert not site.on_n1["ip"].runs
 
 
+@pytest.mark.release
 async def test_a_virtual_ip_that_an_operator_has_stopped_is_no_outage(nodes, nursery):
     site = await Site(nodes, nursery, IP, WORKER).form()
     await nodes.ask("n1", "service_stop", name="ip")
@@ -83,6 +84,7 @@ async def test_a_virtual_ip_that_an_operator_has_stopped_is_no_outage(nodes, nur
     assert not site.on_n1["job"].interruptions
 
 
+@pytest.mark.release
 async def test_a_reload_replaces_the_virtual_ip_only_after_the_job(nodes, nursery):
     site = await Site(nodes, nursery, WORKER, IP).form()
     await site.services.reload("n1", evolve(IP, address="192.0.2.11/24"))
@@ -93,6 +95,7 @@ async def test_a_reload_replaces_the_virtual_ip_only_after_the_job(nodes, nurser
     assert site.running_on() == {"ip": "n1"}
 
 
+@pytest.mark.release
 async def test_a_removed_tunnel_counts_as_started_while_it_serves_a_job(nodes, nursery):
     """Otherwise it would follow no change of its peers during that time."""
     site = await Site(nodes, nursery, WORKER, TUNNEL).form()
@@ -125,6 +128,7 @@ async def test_a_changed_service_is_replaced_at_once_if_it_has_to_restart(nodes,
     assert site.running_on() == {"job": "n1", "app": "n1"}
 
 
+@pytest.mark.release
 async def test_a_worker_whose_job_finishes_is_not_reported_as_down(nodes, nursery):
     site = await Site(nodes, nursery, IP, WORKER, evolve(WORKER, name="other")).form()
     site.on_n1["job"].fail()  # An earlier failure is not why it stops.
@@ -180,6 +184,7 @@ async def test_a_service_that_dies_during_the_wait_is_reported_and_restarted(nod
     assert site.running_on() == {"ip": "n1", "app": "n1", "job": "n1"}
 
 
+@pytest.mark.release
 async def test_an_operator_restarts_any_service_but_the_worker_during_the_wait(nodes, nursery):
     site, _ = await waiting(nodes, nursery)
     await nodes.ask("n1", "service_restart", name="ip")
@@ -227,6 +232,7 @@ async def test_a_check_that_fails_everywhere_does_not_end_the_wait(nodes, nurser
     assert not site.on_n1["job"].interruptions
 
 
+@pytest.mark.release
 async def test_the_wait_is_no_downtime(nodes, nursery):
     site, call = await waiting(nodes, nursery)
     await trio.sleep(JOB_SECONDS + 1)
@@ -244,6 +250,7 @@ async def test_the_services_stay_if_the_successor_is_gone_after_the_wait(nodes, 
     assert len(site.on_n1["ip"].tenures) == 1
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_repeated", [False, True])
 async def test_a_drain_is_answered_once_the_jobs_have_ended(
     nodes, nursery, monkeypatch, is_repeated
@@ -399,6 +406,7 @@ async def test_a_dead_target_does_not_delay_the_move_of_a_failed_service(nodes, 
     assert site.running_on() == {"ip": "n3", "app": "n3", "job": "n3"}
 
 
+@pytest.mark.release
 async def test_a_changed_worker_waits_until_its_failed_predecessor_is_gone(nodes, nursery):
     site = await Site(nodes, nursery, WORKER, APP).form()
     site.on_n1["job"].stop_seconds = 2

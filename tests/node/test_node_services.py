@@ -110,6 +110,7 @@ async def test_a_stopped_daemon_switches_its_services_over(services: ServiceClus
     assert not services.lives.overlaps()
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("seconds", [0.5, 2.5], ids=["while they stop", "afterwards"])
 @pytest.mark.parametrize("request_", [{"to": "n2"}, {"id": "n1"}], ids=["transfer", "removal"])
 async def test_a_cancelled_request_leaves_no_leader_without_services(

@@ -59,6 +59,7 @@ async def test_a_shared_outage_moves_nothing(nodes, nursery, intervals, values):
     assert not nodes.up["n1"].node.member_health.placement.strikes
 
 
+@pytest.mark.release
 async def test_a_failure_of_the_leader_alone_waits_for_no_other_nodes_interval(nodes, nursery):
     services = await form(nodes, nursery, (0.1, 60, 60), can_run_failures=1)
     services.prefer("n3", 60)
@@ -69,6 +70,7 @@ async def test_a_failure_of_the_leader_alone_waits_for_no_other_nodes_interval(n
     assert nodes.up["n3"].node.member_health.suspect_seconds("n1") > 0
 
 
+@pytest.mark.release
 async def test_a_leader_that_alone_does_not_recover_makes_way(nodes, nursery):
     services = await form(nodes, nursery, can_run_failures=1)
     await outage(services, 2)
@@ -77,6 +79,7 @@ async def test_a_leader_that_alone_does_not_recover_makes_way(nodes, nursery):
     assert leaders(services) in (["n1", "n2"], ["n1", "n3"])
 
 
+@pytest.mark.release
 async def test_followers_that_are_repaired_later_are_not_suspect(nodes, nursery):
     services = await form(nodes, nursery, can_run_failures=1)
     await outage(services, 2)
@@ -84,6 +87,7 @@ async def test_followers_that_are_repaired_later_are_not_suspect(nodes, nursery)
     assert not nodes.up["n1"].node.member_health.placement.strikes
 
 
+@pytest.mark.release
 async def test_a_hold_off_is_short_and_explained(nodes, nursery):
     services = await form(nodes, nursery, can_run_failures=1)
     await nodes.ask("n1", "drain", id="n3")

@@ -11,6 +11,8 @@ from nefia.node.monitors import crash_loops, scheduled_jobs, unserved_queues
 from tests.node.cluster import Cluster
 from tests.node.conditions import told
 
+pytestmark = pytest.mark.slow
+
 LASTED = 18
 """By then a condition has been recorded as begun, or as ended."""
 OVERDUE = 60

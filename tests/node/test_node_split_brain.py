@@ -27,6 +27,7 @@ async def test_it_warns_while_the_old_nodes_have_a_leader(cluster: Cluster) -> N
     assert await wait_for_warning(cluster) == []
 
 
+@pytest.mark.release
 async def test_an_unsolicited_report_is_not_believed(cluster: Cluster) -> None:
     await recover_alone(cluster)
     for name in ("n2", "n3"):

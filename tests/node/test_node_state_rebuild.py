@@ -53,6 +53,7 @@ async def test_all_nodes_keep_their_state_and_continue(cluster: Cluster) -> None
     assert [event["index"] for event in failed] == [cluster.up["n2"].machine.failed_index]
 
 
+@pytest.mark.release
 async def test_a_node_that_applies_the_log_later_rebuilds_too(cluster: Cluster) -> None:
     cluster.crash("n3")
     await cluster.push("n1", 1)
@@ -66,6 +67,7 @@ async def test_a_node_that_applies_the_log_later_rebuilds_too(cluster: Cluster) 
     assert not cluster.failures
 
 
+@pytest.mark.release
 async def test_several_failing_entries_are_found_one_after_the_other(cluster: Cluster) -> None:
     cluster.crash("n3")
     for number in range(3):
@@ -76,6 +78,7 @@ async def test_several_failing_entries_are_found_one_after_the_other(cluster: Cl
     await all_hold(cluster, tasks=3)
 
 
+@pytest.mark.release
 async def test_leases_still_expire_in_an_idle_cluster(cluster: Cluster) -> None:
     await cluster.push("n1", 1)
     await trio.sleep(2)

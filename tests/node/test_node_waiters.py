@@ -49,6 +49,7 @@ async def test_a_change_checks_only_the_claims_that_it_may_concern(
     assert [claim.task is not None for claim in claims].index(True) == 7
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("why", ["push", "isolate"])
 async def test_claims_that_are_woken_together_take_turns(
     cluster: Cluster, nursery: trio.Nursery, why: str
@@ -81,6 +82,7 @@ async def test_claims_that_are_woken_together_take_turns(
     ]
 
 
+@pytest.mark.release
 async def test_workers_that_wait_on_a_follower_hold_no_slot_that_others_need(
     cluster: Cluster,
 ) -> None:
@@ -95,6 +97,7 @@ async def test_workers_that_wait_on_a_follower_hold_no_slot_that_others_need(
     assert push.ended_at - began < SOON_SECONDS
 
 
+@pytest.mark.release
 async def test_a_claim_that_ends_on_a_follower_gets_no_task(cluster: Cluster) -> None:
     with trio.move_on_after(1):
         await cluster.ask("n2", "queue_claim", worker="gone", wait="60s", forward=True)

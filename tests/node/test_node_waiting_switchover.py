@@ -32,6 +32,7 @@ def sentences(nodes):
     return [shown(each).sentence for each in nodes.up[nodes.leader].machine.history_after(0)]
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("worker", "job_seconds", "is_interrupted"),
     [
@@ -54,6 +55,7 @@ async def test_a_job_that_outlasts_its_stop_timeout_is_reported(
     assert (f"any running jobs were interrupted, since {why}" in sentences(nodes)) == is_interrupted
 
 
+@pytest.mark.release
 async def test_a_cancelled_switchover_leaves_everything_as_it_was(nodes, nursery):
     site, call = await waiting(nodes, nursery)
 
@@ -97,6 +99,7 @@ async def test_no_other_move_is_cancelled(nodes, nursery, move):
     assert nodes.leader != "n1"
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("move", mostly_for_release(["exit", "drain"], landing=1))
 async def test_a_cancellation_says_at_once_that_another_move_remains(nodes, nursery, move):
     site, call = await waiting(nodes, nursery)
@@ -122,6 +125,7 @@ async def test_the_leader_is_not_removed_during_a_switchover(nodes, nursery):
     assert await nodes.new_leader("n1") == "n2"
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("move", mostly_for_release(["switchover", "drain", "exit"], landing=1))
 async def test_the_failure_that_cuts_a_move_short_is_its_cause_and_alerts(nodes, nursery, move):
     site, call = await waiting(nodes, nursery, move)
@@ -144,6 +148,7 @@ async def test_a_pulled_cable_that_cuts_a_switchover_short_is_its_cause(nodes, n
     assert "switchover (the interface eth0 is down)" in site.last_failover().detail
 
 
+@pytest.mark.release
 async def test_a_crash_during_the_stop_is_recorded_and_alerts(nodes, nursery):
     site = await Site(nodes, nursery, IP, evolve(APP, stop_timeout=60)).form()
     site.on_n1["app"].stop_seconds = 30

@@ -56,6 +56,7 @@ async def test_a_minority_raises_nothing(stopped):
     assert stopped.up["n1"].raft.log.configuration.features == OLD_LEVEL
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("waits", [True, False], ids=["as built", "without the wait"])
 async def test_no_command_precedes_the_raise(stopped, monkeypatch, waits):
     """Otherwise an older program would open a log whose commands it cannot read."""
@@ -80,6 +81,7 @@ async def test_no_command_precedes_the_raise(stopped, monkeypatch, waits):
     assert min(levels) == (OLDEST_LEVEL if waits else OLD_LEVEL)
 
 
+@pytest.mark.release
 async def test_a_voter_that_returns_with_its_old_program_gets_nothing(stopped):
     leader = await start_two(stopped)
     stopped.settings = evolve(SETTINGS, features=OLD_LEVEL)

@@ -242,6 +242,7 @@ def drain(node, names="abc"):
     node.remember(*(Remember(DRAINED, name, YES) for name in names))
 
 
+@pytest.mark.release
 async def test_a_drained_leader_without_a_successor_stops_after_a_second(nursery):
     node = SwitchingNode(nursery)
     drain(node)

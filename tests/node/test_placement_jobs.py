@@ -86,6 +86,7 @@ async def test_a_successor_that_has_given_up_is_better_only_than_a_node_that_can
     assert await has_moved(node) == (not can_run_here)
 
 
+@pytest.mark.landing(first=2)
 @pytest.mark.parametrize(
     ("names", "report", "waits"),
     [

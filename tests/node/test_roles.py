@@ -93,6 +93,7 @@ async def test_the_services_follow_at_once_and_nothing_is_reported(site, seed):
     assert site.lives.overlaps() == []
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("holders", "code"), [((), "role_vacant"), (("n1", "n3"), "role_contested")]
 )

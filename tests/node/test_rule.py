@@ -75,6 +75,7 @@ def test_the_lead_never_circulates_and_goes_only_to_ready_voters():
     assert moves > 500
 
 
+@pytest.mark.release
 def test_the_lead_ends_on_the_holder_of_data_unless_another_voter_is_healthier():
     random = Random(3)
     returns = 0

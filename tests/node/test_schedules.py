@@ -119,6 +119,7 @@ async def test_a_leader_that_may_start_no_service_leaves_the_schedules_alone(sit
     assert [*site.up["n1"].machine.schedules.records] == ["backup"]
 
 
+@pytest.mark.release
 async def test_a_removed_schedule_is_forgotten_once_its_last_run_has_ended(site):
     configure(site, "30 4 * * *")
     await trio.sleep(100)

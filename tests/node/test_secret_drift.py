@@ -84,6 +84,7 @@ async def test_another_variable_is_drift(three, etc):
     assert drift(three, "n1").keys == {"n2": "services[1].env"}
 
 
+@pytest.mark.release
 async def test_no_guess_can_be_tested_but_by_a_server(three, etc):
     secret = {"run": ["true", "--pin=1234"], "check_http": "http://a/?pin=1234"}
     raw = digests(etc, **secret)
@@ -105,6 +106,7 @@ async def test_no_guess_can_be_tested_but_by_a_server(three, etc):
     assert all(len({raw[key], one[key], other[key]}) == 3 for key in keys)
 
 
+@pytest.mark.release
 async def test_a_witness_knows_which_server_has_other_secrets(nodes, nursery, etc):
     nodes.witnesses = {"n4"}
     services = ServiceCluster(nodes, nursery)
@@ -116,6 +118,7 @@ async def test_a_witness_knows_which_server_has_other_secrets(nodes, nursery, et
     assert [judged[name].drift for name in ("n1", "n2", "n3")] == ["", "services[1].env", ""]
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("place", "is_listed", "push_helps"),
     [("etc", False, True), ("bin", False, False), ("bin", True, True)],
@@ -135,6 +138,7 @@ async def test_a_push_is_advised_for_the_scripts_that_it_copies(
     assert "restart" not in said
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("change", ["content", "mode", "one more"])
 async def test_a_directory_of_a_unit_counts(three, etc, change):
     directory = etc.parent / "haproxy"
@@ -188,6 +192,7 @@ def test_the_key_of_the_stamp_is_private_and_outlives_the_daemon(etc):
     assert Settings.of(config).digest_key != key
 
 
+@pytest.mark.release
 async def test_an_edit_of_a_units_configuration_is_drift_and_stops_a_switchover(three, etc):
     def edited(exact, plain):
         found = {f"/etc/knot{edits.EXAMINED}": FileDigest("")}

@@ -115,6 +115,7 @@ async def test_an_action_gets_the_time_and_its_error_reaches_the_caller(node):
         await node.replica.ask(refuse)
 
 
+@pytest.mark.landing(first=1)
 async def test_a_follower_is_woken_and_neither_changes_nor_reads(node):
     noticed = node.replica.noticed
     await node.follow_b()
@@ -126,6 +127,7 @@ async def test_a_follower_is_woken_and_neither_changes_nor_reads(node):
         await node.replica.read()
 
 
+@pytest.mark.landing(first=1)
 async def test_only_a_voter_that_answers_counts_as_stalled(node):
     await node.lose_c()
     leader = node.replica.raft.leader
@@ -134,6 +136,7 @@ async def test_only_a_voter_that_answers_counts_as_stalled(node):
     assert leader.stalled_voters == node.health.stalled == {"b"}
 
 
+@pytest.mark.landing(first=1)
 async def test_a_member_that_is_lost_is_still_known(node):
     await node.lose_c()
     mesh = node.mesh
@@ -147,6 +150,7 @@ async def test_a_member_that_is_lost_is_still_known(node):
     assert {peer: at > since for peer, at in mesh.poll().items()} == {"b": True, "c": False}
 
 
+@pytest.mark.landing(first=1)
 async def test_a_call_brings_an_answer_or_an_error_or_its_outcome_is_unknown(node):
     async def echo(peer, request):
         assert peer == "a"
@@ -167,6 +171,7 @@ async def test_a_call_brings_an_answer_or_an_error_or_its_outcome_is_unknown(nod
     assert await seconds_taken(ask_in_vain()) == pytest.approx(2, abs=0.1)
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("is_staged", [True, False])
 async def test_a_transfer_begins_is_sent_and_ends_in_the_next_term(is_staged, nodes, nursery):
     replica = SwitchingNode(nursery).replica if is_staged else (await real(nodes)).replica

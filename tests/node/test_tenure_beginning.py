@@ -210,6 +210,7 @@ async def test_a_guard_that_refuses_to_join_ends_the_tenure(nursery):
     assert not node.services.is_held
 
 
+@pytest.mark.release
 async def test_the_work_of_a_start_grows_only_with_the_number_of_services(nursery):
     async def calls_to_start(count):
         node = ServingNode(nursery, *(evolve(COMMAND, name=f"s{n}") for n in range(count)))

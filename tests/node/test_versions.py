@@ -61,6 +61,7 @@ async def move(site, to, **options):
     await trio.sleep(0.3)
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("is_pushed", [True, False])
 async def test_a_standby_that_takes_over_with_an_edit_is_the_one_blamed(site, is_pushed):
     await edit(site, "n2", "left by a refused push", is_pushed=is_pushed)
@@ -75,6 +76,7 @@ async def test_a_standby_that_takes_over_with_an_edit_is_the_one_blamed(site, is
     assert await blamed(site) == {"n2"}
 
 
+@pytest.mark.release
 async def test_the_leaders_own_drift_lowers_no_rank_and_moves_nothing(site):
     await edit(site, "n1", "edited")
     await trio.sleep(10)
@@ -86,6 +88,7 @@ async def test_the_leaders_own_drift_lowers_no_rank_and_moves_nothing(site):
     assert site.cluster.up["n2"].node.drift_monitor.unpushed_edits() == []
 
 
+@pytest.mark.release
 async def test_a_reload_makes_the_version_and_a_later_edit_clears_no_standby(site):
     await reload(site, "n1", "without the token")
     await edit(site, "n3", "without the token")
@@ -94,6 +97,7 @@ async def test_a_reload_makes_the_version_and_a_later_edit_clears_no_standby(sit
     assert await blamed(site) == {"n1", "n2"}
 
 
+@pytest.mark.release
 async def test_a_standby_with_the_leaders_version_takes_it_as_its_own(site):
     await edit(site, "n3", "without the token")
     await reload(site, "n1", "without the token")
@@ -101,6 +105,7 @@ async def test_a_standby_with_the_leaders_version_takes_it_as_its_own(site):
     assert await blamed(site) == {"n2"}
 
 
+@pytest.mark.release
 async def test_the_same_edit_on_all_servers_needs_no_reload(site):
     await edit(site, "n1", "renewed")
     await edit(site, "n2", "renewed")
@@ -111,6 +116,7 @@ async def test_the_same_edit_on_all_servers_needs_no_reload(site):
     assert await blamed(site) == {"n3"}
 
 
+@pytest.mark.release
 async def test_the_leaders_edit_of_what_no_push_copies_counts_as_applied(site):
     await edit(site, "n1", "edited", is_pushed=False)
     assert await blamed(site) == {"n2", "n3"}
@@ -118,6 +124,7 @@ async def test_the_leaders_edit_of_what_no_push_copies_counts_as_applied(site):
         await move(site, "n2")
 
 
+@pytest.mark.release
 async def test_a_witness_gets_no_digest_of_a_version(site):
     await edit(site, "n1", "edited")
     witness = site.cluster.up["n4"].node
@@ -130,6 +137,7 @@ async def test_a_witness_gets_no_digest_of_a_version(site):
     assert len(stamps) == 2, "equal files and versions give no equal digest"
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("seed", mostly_for_release(range(6), landing=1))
 async def test_without_a_reload_exactly_the_servers_with_edits_are_blamed(site, seed):
     random = Random(seed)

@@ -10,6 +10,8 @@ from nefia.hub.actions.rule_admin import RuleAdmin
 from tests.hub.actions.office import PORTAL, new_key, refused
 from tests.portal.web import *  # noqa: F403
 
+pytestmark = pytest.mark.slow
+
 POLICY = {
     "default": "none",
     "names": {"office": ["10.99.0.0/24"], "payroll": ["10.99.0.20"], "wiki": ["10.99.0.30"]},

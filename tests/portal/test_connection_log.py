@@ -15,6 +15,8 @@ from tests.hub.actions.office import PRINTER, new_key, refused
 from tests.portal.visits import hear
 from tests.portal.web import *  # noqa: F403
 
+pytestmark = pytest.mark.slow
+
 TUESDAY = int(datetime(2026, 3, 3, 9, tzinfo=UTC).timestamp())
 DAY = 24 * 3600
 
@@ -61,6 +63,7 @@ async def test_the_log_answers_by_time_person_device_and_address(three):  # noqa
     assert await origins(office, cursor=first["cursor"]) == annas[1:]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("max_mentions", [0, timelines.MAX_MENTIONS], ids=["scan", "index"])
 async def test_a_text_finds_the_names_and_addresses_of_their_time(
     office, monkeypatch, max_mentions

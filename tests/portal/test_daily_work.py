@@ -45,6 +45,7 @@ async def test_ending_a_persons_access_lists_whom_they_let_in(web):
     assert not (await person_page(admin, "desk")).named("a", "End all access")
 
 
+@pytest.mark.release
 async def test_a_persons_page_says_what_they_reach_and_why(web):
     admin, office = await web.admin(), web.office
     await (await office.sign_in("anna")).add_device("phone")
@@ -67,6 +68,7 @@ async def test_a_persons_page_says_what_they_reach_and_why(web):
     assert "typo" in (await admin.follow(page, "Changes to and by this person")).text
 
 
+@pytest.mark.release
 async def test_a_new_person_is_given_a_device_and_invited_to_another(web):
     admin, _ = await web.admin(), await add(web)
     person = await admin.press(await admin.open("/people/add"), "Add person", name=ODD)
@@ -106,6 +108,7 @@ async def test_the_history_says_who_changed_what_in_this_tunnel(web, monkeypatch
     assert await all_rows(admin, "/history?search=TABLET") == rows[:2]
 
 
+@pytest.mark.release
 async def test_a_renamed_device_keeps_all_else_also_after_a_lost_answer(web):
     admin, office = await web.admin(), web.office
     await add(web, group="sales", expires="9h", preshared_key=new_key())
@@ -139,6 +142,7 @@ async def test_a_restore_brings_back_neither_the_old_name_nor_the_old_group(web)
     assert (peer["public_key"], peer["group"], peer["state"]) == (key, "guests", "active")
 
 
+@pytest.mark.release
 async def test_each_order_holds_across_pages(web, monkeypatch):
     monkeypatch.setattr(devices, "PAGE_ROWS", 2)
     web.office.connect(await add(web, "pc-a", group="y", allowed_ips=["10.77.0.10"]))
@@ -151,6 +155,7 @@ async def test_each_order_holds_across_pages(web, monkeypatch):
     assert (await admin.open("/?order=size")).status == 400
 
 
+@pytest.mark.release
 async def test_a_device_that_an_earlier_leader_has_heard_counts_as_used(unformed):
     await unformed.cluster.form("n1", "n2", "n3")
     office, web = unformed, Web(unformed)
@@ -166,6 +171,7 @@ async def test_a_device_that_an_earlier_leader_has_heard_counts_as_used(unformed
     assert (await admin.open("/?search=pc&show=never_used")).rows == ["pc-b"]
 
 
+@pytest.mark.release
 async def test_a_pasted_list_is_previewed_and_invited_once_despite_a_lost_answer(web):
     admin = await web.admin()
     pasted = "Name\tEmail\tGroup\r\n=1+1\tzoe@example.com\tsales\r\nprinter\r\nTom Roe"
@@ -203,6 +209,7 @@ async def test_somebody_who_has_left_gets_no_link(web):
     assert [each["name"] for each in invitations] == ["Zoe-Roe"]
 
 
+@pytest.mark.release
 async def test_a_download_is_an_uncached_attachment_that_the_daemon_never_sees(web):
     routes = [f"2001:1db8:{0x1000 + n:x}:aaaa:bbbb:cccc:dddd:eeee/128" for n in range(1000)]
     browser, form = await web.invited(client={"routes": routes})

@@ -13,6 +13,8 @@ from tests.hub.actions.office import BRANCH, HOUR
 from tests.portal.visits import ODD, add, in_days
 from tests.portal.web import *  # noqa: F403
 
+pytestmark = pytest.mark.slow
+
 
 async def test_a_link_signs_in_once_and_by_a_button(web):
     browser, url = web.browser(), f"/login/{(await web.office.link('desk')).secret}"
@@ -53,6 +55,7 @@ async def test_the_list_has_pages_a_search_and_connected_devices_first(web, monk
     assert "No device matches" in (await admin.open("/?search=" + "x" * 300)).text
 
 
+@pytest.mark.release
 async def test_adding_a_device(web):
     admin = await web.admin()
     form = await admin.follow(await admin.open("/"), "Add device")
@@ -73,6 +76,7 @@ async def test_adding_a_device(web):
     assert "name" in (await admin.press(await admin.open("/add"), "Add device", **typed)).wrong
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(("path", "action"), [("/add", "add"), ("/mine/add", "add_device")])
 async def test_a_lost_key_is_replaced(web, path, action):
     browser = await web.staff("ida", "it")
@@ -84,6 +88,7 @@ async def test_a_lost_key_is_replaced(web, path, action):
     assert (await web.office.peer(name))["public_key"] == public_key_of(page.private_key) != lost
 
 
+@pytest.mark.release
 async def test_a_browser_keeps_the_seeds_of_its_latest_forms(web):
     admin = await web.admin()
     forms = [await admin.open("/add") for _ in range(MAX_SEEDS + 1)]
@@ -154,6 +159,7 @@ async def test_saving_changes_only_what_was_edited(web):
     assert "was saved" in (await admin.press(page, "Save")).text
 
 
+@pytest.mark.release
 async def test_a_new_key_and_a_removal_ask_first(web):
     old = await add(web)
     admin = await web.admin()
@@ -254,6 +260,7 @@ async def test_inviting_and_revoking(web):
     assert "no longer open" in (await admin.open(question.url)).text
 
 
+@pytest.mark.release
 async def test_the_pages_say_what_a_device_may_reach(web):
     admin = await web.admin()
 
@@ -292,6 +299,7 @@ async def test_ending_somebody_elses_sign_in(web):
     assert "Your sign-in has ended" in (await other.open("/")).text
 
 
+@pytest.mark.release
 async def test_staff_manage_their_own_devices_up_to_their_limit(web):
     staff, other = await web.staff("one"), await web.staff("two")
     for name in ("phone", "laptop"):

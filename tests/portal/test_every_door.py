@@ -159,6 +159,7 @@ def test_no_declared_condition_is_left_out():
     assert sorted(each.code() for group in GROUPS for each in group) == sorted(DECLARED)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("reporter", mostly_for_release(["n2", "n1"], landing=1))
 @pytest.mark.parametrize("number", range(len(GROUPS)))
 async def test_each_condition_is_at_every_door(
@@ -183,6 +184,7 @@ async def test_each_condition_is_at_every_door(
     assert {each.condition.code for each in situation.open} >= recorded, "the alerts"
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("impact", mostly_for_release([*SAID_FOR], landing=2))
 async def test_each_condition_has_the_same_impact_at_every_door(three, unformed, impact, tmp_path):
     held = reporting(unformed.cluster.up["n1"])
@@ -207,6 +209,7 @@ async def test_a_dead_member_is_at_every_door(three, unformed, tmp_path):
         assert "member_unreachable" in await agreed_codes(three, node, tmp_path)
 
 
+@pytest.mark.release
 async def test_without_a_majority_the_doors_still_have_what_was_recorded(three, unformed, tmp_path):
     cluster = unformed.cluster
     reporting(cluster.up["n2"], example(DECLARED["low_disk"]))

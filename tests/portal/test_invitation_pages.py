@@ -12,6 +12,8 @@ from nefia.tls.tunnel_keys import public_key_of
 from tests.hub.actions.office import PRINTER, new_key
 from tests.portal.web import *  # noqa: F403
 
+pytestmark = pytest.mark.slow
+
 SET_UP = "Set up this device"
 
 

@@ -1,5 +1,6 @@
 """The portal says when redundancy is lost, and when the rules drop a file's name server."""
 
+import pytest
 import trio
 
 from nefia.api.remarks.tunnels import PeersNotSet
@@ -29,6 +30,7 @@ async def test_a_warning_is_shown_without_what_a_program_has_printed(web):
     assert "hunter2" not in text
 
 
+@pytest.mark.release
 async def test_a_dropped_name_server_is_named_with_its_rule(web):
     office = web.office
     browser = await web.admin()

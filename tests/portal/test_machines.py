@@ -21,6 +21,8 @@ from tests.diagnosis.statuses import WARNING
 from tests.hub.actions.office import PORTAL, refused
 from tests.portal.web import *  # noqa: F403
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 async def three(unformed):
@@ -52,6 +54,7 @@ async def test_a_dead_machine_is_shown_with_its_remedy_and_its_failover(three):
     assert "unreachable for" not in warnings
 
 
+@pytest.mark.release
 async def test_an_old_warning_about_the_processor_does_not_hide_a_dead_machine(three):
     admin, cluster = await three.admin(), three.office.cluster
     cluster.up["n1"].node.conditions.add_source(lambda: [CpuStarved("n3", 300)])
@@ -62,6 +65,7 @@ async def test_an_old_warning_about_the_processor_does_not_hide_a_dead_machine(t
     assert warnings.index("n3 is down, or cut off") < warnings.index("too little CPU time")
 
 
+@pytest.mark.release
 async def test_no_machine_runs_a_vpn_that_is_stopped(three):
     admin = await three.admin()
     assert "It runs the VPN." in (await admin.open("/machines")).text
@@ -72,6 +76,7 @@ async def test_no_machine_runs_a_vpn_that_is_stopped(three):
     assert "survives" not in text
 
 
+@pytest.mark.release
 async def test_two_forgotten_drains_survive_nothing(three):
     admin = await three.admin()
     assert "Survives 1 node failure" in (await admin.open("/")).text
@@ -85,6 +90,7 @@ async def test_two_forgotten_drains_survive_nothing(three):
     assert "hunter2" not in history
 
 
+@pytest.mark.release
 async def test_nothing_that_a_program_has_printed_is_shown(three):
     warnings = [PeersNotSet("wg0", "wg: hunter2"), AlertChannelFails("mail", "refused")]
     three.office.cluster.up["n1"].node.conditions.add_source(lambda: warnings)
@@ -95,6 +101,7 @@ async def test_nothing_that_a_program_has_printed_is_shown(three):
     assert "hunter2" not in str(await (await three.office.admin())("machines"))
 
 
+@pytest.mark.release
 async def test_each_machine_is_maintained_in_turn(three):
     admin, office = await three.admin(), three.office
     for name in ("n2", "n3", "n1"):
@@ -108,6 +115,7 @@ async def test_each_machine_is_maintained_in_turn(three):
     assert (await admin.open("/history")).text.count("is drained desk (portal") == 3
 
 
+@pytest.mark.release
 async def test_the_daemon_refuses_what_would_end_the_service(three):
     office = three.office
     admin = await office.admin()
@@ -119,6 +127,7 @@ async def test_the_daemon_refuses_what_would_end_the_service(three):
     assert (await admin("drain", id="n3"))["changed"]
 
 
+@pytest.mark.release
 async def test_the_hub_is_not_drained_while_its_standbys_catch_up(three, monkeypatch):
     admin = await three.office.admin()
     monkeypatch.setattr(followers, "caught_up", lambda *_: frozenset())
@@ -126,6 +135,7 @@ async def test_the_hub_is_not_drained_while_its_standbys_catch_up(three, monkeyp
         await admin("drain", id="n1")
 
 
+@pytest.mark.release
 async def test_the_holder_of_data_is_not_drained(three, monkeypatch):
     admin = await three.office.admin()
     services = three.office.cluster.up["n1"].node.services
@@ -134,6 +144,7 @@ async def test_the_holder_of_data_is_not_drained(three, monkeypatch):
         await admin("drain", id="n1")
 
 
+@pytest.mark.release
 async def test_the_hub_is_not_drained_for_standbys_with_another_script(three):
     admin = await three.office.admin()
     for name, process in three.office.cluster.up.items():
@@ -154,6 +165,7 @@ def test_a_failover_is_shown_without_the_operators_reason():
     assert "hunter2" not in repr(event)
 
 
+@pytest.mark.release
 async def test_two_requests_at_once_drain_one_machine(three):
     office = three.office
     secret = (await office.admin()).secret
@@ -164,6 +176,7 @@ async def test_two_requests_at_once_drain_one_machine(three):
     assert len(office.cluster.up["n1"].node.placement_requests.drains()) == 1
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_portal_first", [False, True])
 async def test_the_portal_ends_no_operators_drain(three, is_portal_first):
     admin = await three.office.admin()
@@ -175,6 +188,7 @@ async def test_the_portal_ends_no_operators_drain(three, is_portal_first):
         await admin("resume", id="n2")
 
 
+@pytest.mark.release
 async def test_staff_and_strangers_get_nothing_and_root_must_enable_it(three):
     office = three.office
     staff, admin = await office.sign_in("bob"), await office.admin()
@@ -190,6 +204,7 @@ async def test_staff_and_strangers_get_nothing_and_root_must_enable_it(three):
     assert "Maintain" not in (await (await three.admin()).open("/machines")).text
 
 
+@pytest.mark.release
 async def test_a_maintained_machine_must_stay_on_once_a_standby_has_died(three):
     admin, cluster = await three.admin(), three.office.cluster
     page = await maintain(admin, "n2")
@@ -210,6 +225,7 @@ async def test_a_maintained_machine_must_stay_on_once_the_hub_has_died(three):
     assert (await admin.open("/machines")).text.count("Do not switch n2 off now.") == 2
 
 
+@pytest.mark.release
 async def test_a_standby_that_has_become_the_hub_needs_a_new_confirmation(three):
     admin, cluster = await three.admin(), three.office.cluster
     form = await admin.open("/machine/maintain?id=n2")
@@ -263,6 +279,7 @@ async def test_the_newest_backup_is_shown(unformed):
     assert "Made on n1, and complete." in (await admin.open("/machines")).text
 
 
+@pytest.mark.release
 async def test_the_list_of_devices_names_the_warning_of_a_standby(three):
     three.office.cluster.up["n2"].node.conditions.add_source(lambda: [WARNING])
     await trio.sleep(5)

@@ -44,6 +44,7 @@ async def group_of(web, device):
     return (await web.office.peer(device))["group"]
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("has_left", [True, False])
 @pytest.mark.parametrize(
     ("button", "group"), [("Give it to Ivy", None), ("Give it to nobody", "(lost)")]
@@ -65,6 +66,7 @@ async def test_a_laptop_leaves_its_key_and_its_group_behind(web, admin, has_left
     assert (await web.office.peer("laptop"))["public_key"] != key
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("clears_box", [False, True])
 @pytest.mark.parametrize(("who", "group"), [("Ivy", "finance"), ("Ann", "staff")])
 async def test_a_machines_key_ends_unless_its_box_is_cleared(web, admin, clears_box, who, group):
@@ -82,6 +84,7 @@ async def test_a_machines_key_ends_unless_its_box_is_cleared(web, admin, clears_
     assert ((await web.office.peer("tablet"))["public_key"] == key) == clears_box
 
 
+@pytest.mark.release
 async def test_a_handover_that_is_sent_again_ends_no_later_key(web, admin):
     await web.office.ask("person_suspend", who="Lea")
     question = await admin.press(await admin.open("/device/assign?name=laptop"), "Give it to Ivy")
@@ -93,6 +96,7 @@ async def test_a_handover_that_is_sent_again_ends_no_later_key(web, admin):
     assert await web.office.peer("laptop") == peer
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("answer", ["keep", "end"])
 async def test_a_list_asks_once_about_its_machines_and_keeps_no_persons_key(web, admin, answer):
     key = await add(web, "tablet", group="finance")
@@ -108,6 +112,7 @@ async def test_a_list_asks_once_about_its_machines_and_keeps_no_persons_key(web,
     assert "Needs a new file" in (await admin.open("/device?name=laptop")).text
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("way", ["person", "device", "add", "invite new", "invite known"])
 async def test_each_way_into_finance_asks_first(web, admin, way):
     await web.office.ask("person_set", who="Lea", group="staff")
@@ -231,6 +236,7 @@ async def test_a_group_in_another_case_is_named_as_such_and_its_device_is_not_gr
         assert "Connected, reaches nothing" in page.text
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("is_list", [False, True])
 async def test_a_handover_asks_again_if_the_device_has_changed_hands_since_the_question(
     web, admin, is_list
@@ -288,6 +294,7 @@ async def test_a_move_to_a_group_without_rules_says_so(web, admin):
     assert "The group stuff has no rules" in question.text
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("choice", ["keep", "end"])
 async def test_a_list_of_used_devices_asks_once_what_becomes_of_their_keys(web, admin, choice):
     keys = {}

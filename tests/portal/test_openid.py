@@ -16,6 +16,8 @@ from tests.portal.signing_in import client_of, sign_in
 from tests.portal.signing_in import fake as fake
 from tests.tls.certificates import Recipe, bake, signer, write
 
+pytestmark = pytest.mark.slow
+
 
 async def test_another_process_finishes_a_sign_in(fake):
     attempt = await client_of(fake).begin()
@@ -73,6 +75,7 @@ async def test_a_token_needs_a_signature_by_a_key_pair(fake, algorithm, key):
         await sign_in(fake)
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.filterwarnings("ignore::jwt.InsecureKeyLengthWarning")
 @pytest.mark.parametrize(
     ("signer", "published", "limits"),
@@ -187,6 +190,7 @@ async def test_keys_are_kept_and_refetched_at_a_bounded_rate(fake, mock_clock):
         await sign_in(fake, client)
 
 
+@pytest.mark.landing(first=2)
 @pytest.mark.parametrize("path", [DISCOVERY, "/token", "/keys", "/userinfo"])
 async def test_a_useless_answer_is_an_outage_that_ends(fake, mock_clock, path):
     client, fake.claims = client_of(fake), {}

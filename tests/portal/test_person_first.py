@@ -2,6 +2,8 @@
 
 import csv
 
+import pytest
+
 from tests.hub.actions.office import restrict, split_person, states
 from tests.hub.actions.restoring import access
 from tests.portal.visits import (
@@ -14,6 +16,8 @@ from tests.portal.visits import (
     use,
 )
 from tests.portal.web import *  # noqa: F403
+
+pytestmark = pytest.mark.slow
 
 
 async def test_a_contractors_two_devices_share_one_person_a_group_and_a_last_day(web):
@@ -32,6 +36,7 @@ async def test_a_contractors_two_devices_share_one_person_a_group_and_a_last_day
     assert not access(office).keys() & {laptop["public_key"], phone["public_key"]}
 
 
+@pytest.mark.release
 async def test_a_refused_invitation_changes_nobody(web):
     admin, office = await web.admin(), web.office
     await use(web, await invite(admin, "new=Gina", name="laptop", group="contractors"))
@@ -46,6 +51,7 @@ async def test_a_refused_invitation_changes_nobody(web):
     assert await office.ask("person_list") == before
 
 
+@pytest.mark.release
 async def test_an_invitation_names_the_devices_that_its_changes_affect(web):
     admin = await web.admin()
     await use(web, await invite(admin, "new=Gina", name="laptop", group="contractors"))
@@ -191,6 +197,7 @@ async def test_a_lost_phone_of_staff_gets_advice_that_fits_its_person(web):
     assert phone["public_key"] not in access(web.office)
 
 
+@pytest.mark.release
 async def test_all_outdated_files_are_replaced_through_links(web):
     admin, office = await web.admin(), web.office
     for name in ("a", "b", "off"):

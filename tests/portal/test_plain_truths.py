@@ -40,6 +40,7 @@ async def test_a_lost_device_says_so_until_it_is_replaced(web):
     assert "reported lost" not in (await admin.open("/device?name=tablet")).text
 
 
+@pytest.mark.release
 async def test_a_second_persons_phone_leaves_the_first_link_alone(web):
     admin = await web.admin()
     first = await invite(admin, "search=Gina", name="phone")

@@ -76,6 +76,7 @@ async def test_a_leaver_stays_refused_under_each_name(web, admin, ends, deletes)
         await assert_refused_as(web, admin, name)
 
 
+@pytest.mark.release
 async def test_a_deleted_employee_cannot_sign_in_until_resumed(web, admin):
     bob = await web.office.sign_in("bob")
     question = await admin.follow(await page_of(web, admin, "Bob"), "Delete")
@@ -94,6 +95,7 @@ async def test_a_deleted_employee_cannot_sign_in_until_resumed(web, admin):
     assert "Bob" in await names(web)
 
 
+@pytest.mark.release
 async def test_an_active_guest_is_forgotten_with_their_group_and_their_links(web, admin):
     await web.office.ask("person_set", who="Ivy", group="finance")
     link = await web.office.invite("phone", person="Ivy")
@@ -109,6 +111,7 @@ async def test_an_active_guest_is_forgotten_with_their_group_and_their_links(web
     assert (await person(web, "Ivy"))["group"] is None
 
 
+@pytest.mark.release
 async def test_a_guest_who_is_invited_after_a_deletion_is_listed_and_can_be_suspended(web, admin):
     await web.office.ask("person_delete", who="Ivy")
     await (await web.office.invite("Ivy")).use()
@@ -116,6 +119,7 @@ async def test_a_guest_who_is_invited_after_a_deletion_is_listed_and_can_be_susp
     assert (await web.office.peer("Ivy"))["state"] == "disabled"
 
 
+@pytest.mark.release
 async def test_somebody_with_a_device_is_not_deleted(web, admin):
     assert not (await page_of(web, admin, "Ann", "/delete")).named("button", "Delete")
     with refused("has_devices"):
@@ -130,6 +134,7 @@ async def test_administrators_neither_rename_nor_delete_themselves(web):
         await ada("delete_person", who="ada")
 
 
+@pytest.mark.release
 async def test_a_restore_brings_back_no_deleted_leaver(web, admin):
     snapshot = save(web.office)
     key = (await web.office.peer("pc"))["public_key"]
@@ -142,6 +147,7 @@ async def test_a_restore_brings_back_no_deleted_leaver(web, admin):
     assert key not in access(web.office)
 
 
+@pytest.mark.release
 async def test_a_repeated_renaming_gets_its_first_answer(web, admin):
     await web.office.ask("person_rename", who="Ivy", name="Eve")
     params = {"who": "Eve", "name": "Zoe", "request_id": "once"}
@@ -150,6 +156,7 @@ async def test_a_repeated_renaming_gets_its_first_answer(web, admin):
     assert await web.office.ask("person_rename", **params) == first
 
 
+@pytest.mark.release
 async def test_no_former_name_is_dropped_to_make_room(web, admin):
     for number in range(MAX_FORMER_NAMES):
         await web.office.ask("person_rename", who="Ivy", name=f"Ivy {number}")

@@ -59,6 +59,7 @@ async def beside_other_tabs(web, browser, send):
     return [first, await send()]
 
 
+@pytest.mark.landing(first=6)
 @pytest.mark.parametrize("repeat", [twice_at_once, again_after_a_failover, beside_other_tabs])
 @pytest.mark.parametrize("name", SCENES)
 async def test_a_repeated_form_has_one_effect_and_a_true_answer(web, admin, name, repeat):

@@ -44,6 +44,7 @@ async def add_person(admin, name):
     return await admin.press(await admin.open("/people/add"), "Add person", name=name)
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("has_left", [False, True])
 @pytest.mark.parametrize(
     ("earlier", "later"),
@@ -72,6 +73,7 @@ async def test_two_rows_of_one_list_are_compared_too(web):
     assert len(await invite_list(admin, text)) == 1
 
 
+@pytest.mark.release
 async def test_a_namesake_is_invited_once_the_administrator_says_so(web):
     admin = await web.admin()
     await invite_list(admin, "Name,Email\nAnn Roe,ann@example.com")
@@ -81,6 +83,7 @@ async def test_a_namesake_is_invited_once_the_administrator_says_so(web):
     assert (await person(web, "roe@example.com"))["state"] == "active"
 
 
+@pytest.mark.release
 async def test_no_box_invites_a_leaver_under_their_own_name(web):
     admin = await web.admin()
     await invite_list(admin, GOOGLE)
@@ -91,12 +94,14 @@ async def test_no_box_invites_a_leaver_under_their_own_name(web):
         assert not preview.all("input", type="checkbox")
 
 
+@pytest.mark.release
 async def test_those_who_share_only_a_first_name_or_a_mailbox_are_not_in_doubt(web):
     admin = await web.admin()
     assert len(await invite_list(admin, "Name,Surname\nFirst,Example\nFirst,Sample")) == 2
     assert len(await invite_list(admin, "info@example.com\ninfo@example.org")) == 2
 
 
+@pytest.mark.release
 async def test_a_name_that_staff_have_chosen_gets_them_nothing_from_a_list(web):
     await web.office.sign_in("eve", name="ann@example.com")
     admin = await web.admin()
@@ -105,6 +110,7 @@ async def test_a_name_that_staff_have_chosen_gets_them_nothing_from_a_list(web):
     assert (await person(web, "eve"))["group"] is None
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("seed", range(4))
 async def test_a_preview_promises_exactly_the_links_that_are_made(web, seed):
     admin, random = await web.admin(), Random(seed)

@@ -28,6 +28,7 @@ def test_each_word_is_found_by_itself(typed, text, is_found):
     assert Search.of(typed).finds([text]) == is_found
 
 
+@pytest.mark.release
 async def test_devices_and_changes_are_found_by_words_in_any_order(web, admin):
     await employ(web, "Jürgen Müller", "thinkpad")
 
@@ -40,11 +41,13 @@ async def test_devices_and_changes_are_found_by_words_in_any_order(web, admin):
         assert not await finds(path, "muller macbook")
 
 
+@pytest.mark.release
 async def test_the_list_says_what_each_device_reaches(web, admin):
     [row] = [each.text for each in (await admin.open("/")).all("tr") if "tablet" in each.text]
     assert "office except payroll" in row
 
 
+@pytest.mark.release
 async def test_a_persons_history_has_the_gain_from_before_they_were_renamed(web, admin):
     await web.office.ask("person_set", who="Ann", group="finance")
     await web.office.ask("person_rename", who="Ann", name="Anne Roe", keep_key=True)
@@ -55,6 +58,7 @@ async def test_a_persons_history_has_the_gain_from_before_they_were_renamed(web,
     assert "is renamed" in history.text
 
 
+@pytest.mark.release
 async def test_a_persons_history_has_nothing_of_a_namesake(web, admin):
     await employ(web, "Ann Smith", "phone")
     await web.office.ask("person_set", who="Ann Smith", group="finance")
@@ -69,6 +73,7 @@ async def test_a_persons_history_has_nothing_of_a_namesake(web, admin):
         assert "Smith" not in page.text
 
 
+@pytest.mark.release
 async def test_a_persons_history_has_their_own_changes_and_a_device_that_has_left_them(web, admin):
     bob = await web.office.sign_in("bob", "it", "staff")
     await bob("disable", name="tablet")

@@ -200,6 +200,7 @@ async def send_after(web, admin, name, change):
     return form, answer, (await history(web))[len(before) :]
 
 
+@pytest.mark.landing(first=3)
 @pytest.mark.parametrize("case", rows(DOES_NOTHING, landing=30), ids=label)
 async def test_a_stale_form_does_nothing_and_says_so(web, admin, case):
     _, answer, gained = await send_after(web, admin, *case)
@@ -210,6 +211,7 @@ async def test_a_stale_form_does_nothing_and_says_so(web, admin, case):
     assert answer.status >= 400 or is_told, answer.text
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("case", rows(STILL_ACTS, landing=4), ids=label)
 async def test_a_form_acts_if_what_its_reader_saw_still_holds(web, admin, case):
     form, answer, gained = await send_after(web, admin, *case)
@@ -217,6 +219,7 @@ async def test_a_form_acts_if_what_its_reader_saw_still_holds(web, admin, case):
     assert len(gained) == len(form.events), gained
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     "link", ["It is lost", "Send a new file", "New key", "Remove", "Rename", "Give to a person"]
 )
@@ -228,6 +231,7 @@ async def test_a_link_of_a_stale_page_asks_nothing_about_the_replacement(web, ad
     assert page.one(role="status").attrs["class"] == "notice bad"
 
 
+@pytest.mark.release
 async def test_a_link_of_a_stale_list_asks_nothing_about_another_invitation(web, admin):
     await web.office.invite("phone")
     stale = await admin.open("/invitations")
@@ -235,6 +239,7 @@ async def test_a_link_of_a_stale_list_asks_nothing_about_another_invitation(web,
     assert not (await admin.follow(stale, "Revoke phone")).named("button", "Revoke link")
 
 
+@pytest.mark.release
 async def test_reloading_a_loss_leaves_the_replacement_its_key(web, admin):
     form = await admin.open("/device/reissue?name=pc&lost=1")
     key = (await use(web, await admin.press(form, "Revoke key and create link"))).private_key
@@ -242,6 +247,7 @@ async def test_reloading_a_loss_leaves_the_replacement_its_key(web, admin):
     assert (await web.office.peer("pc"))["public_key"] == public_key_of(key)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_replaced", [False, True])
 async def test_a_loss_that_broke_off_before_its_link_goes_on_unless_it_is_replaced(
     web, admin, monkeypatch, is_replaced
@@ -268,6 +274,7 @@ async def test_reloading_brings_no_revoked_link_back(web, admin):
     assert (await web.office.tunnel("invitations"))["invitations"] == []
 
 
+@pytest.mark.release
 async def test_a_repeated_new_key_leaves_a_key_that_has_connected(web, admin):
     form = await admin.open("/device/rotate?name=pc")
     web.loses.add("portal_rotate")
@@ -277,6 +284,7 @@ async def test_a_repeated_new_key_leaves_a_key_that_has_connected(web, admin):
     assert len([each for each in await history(web) if NEW_KEY in each]) == 1
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("name", "action", "undo"),
     [
@@ -297,6 +305,7 @@ async def test_a_retry_does_not_overrule_a_colleague(web, admin, name, action, u
     assert answer.one(role="status").attrs["class"] == "notice bad"
 
 
+@pytest.mark.release
 async def test_an_invitation_is_not_made_for_a_group_that_the_form_did_not_show(web, admin):
     form = await admin.follow(await page_of(web, admin, "Ann"), "Invite a device")
     await web.office.ask("person_set", who="Ann", group="finance")
@@ -307,6 +316,7 @@ async def test_an_invitation_is_not_made_for_a_group_that_the_form_did_not_show(
     assert (await person(web, "Ann"))["group"] == "finance"
 
 
+@pytest.mark.release
 async def test_a_form_of_the_last_release_names_no_key_and_does_nothing(web, admin):
     form = (await admin.open("/device/rotate?name=pc")).named("button", "Replace key")[0].form
     before = await history(web)

@@ -41,6 +41,7 @@ def notice(page):
 # A device's last day beyond its person's.
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(("days", "tone"), [(60, "warn"), (None, "warn"), (3, "good")])
 async def test_a_device_that_was_to_outlast_its_person(web, admin, days, tone):
     await web.office.ask("person_set", who="Ann", expires="240h")
@@ -50,6 +51,7 @@ async def test_a_device_that_was_to_outlast_its_person(web, admin, days, tone):
     assert ("Ann" in notice(page)[1]) == (tone == "warn")
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("terms", "is_capped"),
     [({"expires": "900h"}, True), ({"unset": ["expires"]}, True), ({"expires": "1h"}, False)],
@@ -67,6 +69,7 @@ async def test_each_action_names_the_person_who_ends_first(web, admin, terms, is
         assert any("Ann" in each for each in answer.get("warnings", ())) == is_capped
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("options", [[], ["--dry-run"]])
 async def test_the_command_names_the_person_who_ends_first(web, admin, said, options):
     await web.office.ask("person_set", who="Ann", expires="240h")
@@ -98,6 +101,7 @@ async def polled(browser, page):
     return (await browser.client.get(page.one(id="connection").attrs["data-poll"])).json()
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("obstacle", OBSTACLES)
 async def test_no_page_of_a_link_calls_such_a_device_ready(web, admin, obstacle):
     await obstacle(web)
@@ -117,6 +121,7 @@ async def test_no_page_of_a_link_calls_such_a_device_ready(web, admin, obstacle)
     assert why in (await user.open(form.url)).one(id="obstacle").text
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("obstacle", OBSTACLES)
 async def test_the_page_with_a_key_follows_the_device(web, admin, obstacle):
     page = await ask(admin, "/device/rotate?name=pc", "Replace key")
@@ -129,6 +134,7 @@ async def test_the_page_with_a_key_follows_the_device(web, admin, obstacle):
     assert (await polled(admin, page))["text"] == words.OBSTACLES["removed"]
 
 
+@pytest.mark.release
 async def test_a_new_guest_who_reaches_nothing_is_told(web, admin, said):
     invited = await web.office.tunnel("invite", name="phone", owner="Zoe", group="nowhere")
     printed = said("tunnel", "invite", "phone", "--owner", "Zoe", tunnel_invite=invited)
@@ -140,6 +146,7 @@ async def test_a_new_guest_who_reaches_nothing_is_told(web, admin, said):
     assert "Waiting" in (await use(web, invited["url"])).one(id="connection").text
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("obstacle", "remedy"),
     [
@@ -154,6 +161,7 @@ async def test_reissue_names_the_remedy(web, admin, said, obstacle, remedy):
     assert remedy in said("tunnel", "reissue", "pc", tunnel_reissue=invited)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("obstacle", [expired, reaches_nothing])
 async def test_an_enabled_device_that_still_does_not_work(web, admin, obstacle):
     await obstacle(web)
@@ -163,6 +171,7 @@ async def test_an_enabled_device_that_still_does_not_work(web, admin, obstacle):
     assert words.OBSTACLES[obstacle.__name__] in text
 
 
+@pytest.mark.release
 async def test_enable_says_that_the_device_reaches_nothing(web, admin, said):
     await reaches_nothing(web)
     await disabled(web)
@@ -179,6 +188,7 @@ async def invited_by_ada(web):
     await ada("reissue", name="mac")
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("step", "button"),
     [("/delete", "Delete"), ("/suspend", "End all access"), ("/remove", "Remove devices")],
@@ -191,6 +201,7 @@ async def test_the_invitations_that_end_are_listed_before_and_after(web, admin, 
     assert (await web.office.tunnel("invitations"))["invitations"] == []
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("command", [["delete", "--yes"], ["suspend"], ["remove"]])
 async def test_the_commands_list_the_invitations_that_have_ended(web, admin, said, command):
     await invited_by_ada(web)
@@ -200,6 +211,7 @@ async def test_the_commands_list_the_invitations_that_have_ended(web, admin, sai
     assert "mac, zoes-phone" in said("person", *command, "ada", **{action: repeated})
 
 
+@pytest.mark.release
 async def test_a_label_in_another_tunnel_is_not_named_but_spoils_the_success(web, admin):
     await web.office.tunnel("add", service="wg1", name="backbone", public_key=(key := new_key()))
     await web.office.commit(AddTunnelPeerV4("wg1", "backbone", key, owner="ops"))
@@ -255,6 +267,7 @@ async def with_two_devices(web):
     return bob, await web.staff("bob")
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     "change",
     [
@@ -278,6 +291,7 @@ async def test_staff_are_warned_exactly_if_they_cannot_add_the_device_again(web,
     assert (added.status == 200) == (change is nothing)
 
 
+@pytest.mark.release
 async def test_a_question_without_that_warning_removes_nothing_once_it_applies(web):
     bob, browser = await with_two_devices(web)
     question = await browser.follow(await browser.open("/"), "Remove phone")
@@ -286,6 +300,7 @@ async def test_a_question_without_that_warning_removes_nothing_once_it_applies(w
     assert await key_of(bob, "phone")
 
 
+@pytest.mark.release
 async def test_staff_are_not_asked_about_a_device_that_they_cannot_remove(web):
     bob, browser = await with_two_devices(web)
     await other_is_restricted(web, bob)

@@ -27,6 +27,7 @@ async def test_end_all_access_asks_and_names_the_devices(web, admin):
     assert (await person(web, "Ann"))["state"] == "active"
 
 
+@pytest.mark.release
 async def test_a_suspended_persons_device_says_so_and_offers_no_enabling(web, admin):
     await web.office.ask("person_suspend", who="Ann")
     await web.office.tunnel("disable", name="mac")
@@ -40,6 +41,7 @@ async def test_a_suspended_persons_device_says_so_and_offers_no_enabling(web, ad
     assert not device.named("button", "Enable")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("who", ["Ivy", ""])
 async def test_a_laptop_that_is_handed_on_no_longer_names_the_leaver(web, admin, who):
     await web.office.ask("person_suspend", who="Ann")
@@ -48,6 +50,7 @@ async def test_a_laptop_that_is_handed_on_no_longer_names_the_leaver(web, admin,
     assert "Ann" not in (await admin.open("/people/assign")).text
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_list", [False, True])
 async def test_a_second_administrator_ends_no_key_that_the_first_has_sent(web, admin, is_list):
     if is_list:
@@ -67,6 +70,7 @@ async def test_a_second_administrator_ends_no_key_that_the_first_has_sent(web, a
     assert await key_of(web, "pc") == key
 
 
+@pytest.mark.release
 async def test_a_lost_group_is_explained_wherever_it_shows(web, admin):
     preview = await admin.press(await admin.open("/device/assign?name=pc"), "Give it to nobody")
     await give(web, "pc", "")
@@ -76,6 +80,7 @@ async def test_a_lost_group_is_explained_wherever_it_shows(web, admin):
     assert not [each.url for each in pages if "when it changes hands" not in each.text]
 
 
+@pytest.mark.release
 async def test_no_form_has_an_owner_and_only_a_machines_has_a_group(web, admin):
     for url, has_group in (
         ("/add", True),
@@ -87,12 +92,14 @@ async def test_no_form_has_an_owner_and_only_a_machines_has_a_group(web, admin):
         assert bool(page.all("input", name="group")) == has_group
 
 
+@pytest.mark.release
 async def test_a_guest_gets_another_name_once_the_form_says_that_it_is_the_same_user(web, admin):
     asked = await admin.press(await page_of(web, admin, "Ann", "/rename"), "Rename", name="Zoe")
     assert "does not end the former user's copy" in asked.text
     assert "Zoe was renamed" in (await admin.press(asked, "Rename", keep_key="yes")).text
 
 
+@pytest.mark.release
 async def test_the_portal_asks_once_about_a_namesake_who_gets_nothing_of_the_other(web, admin):
     await web.office.ask("person_remove", who="Ben")
     await web.office.ask("person_delete", who="Ben")

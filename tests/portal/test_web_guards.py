@@ -17,6 +17,8 @@ from tests.hub.actions.office import PRINTER, new_key
 from tests.portal.browser import Page
 from tests.portal.web import *  # noqa: F403
 
+pytestmark = pytest.mark.slow
+
 PRIVATE = [
     (path, methods)
     for path, _, methods in ROUTES

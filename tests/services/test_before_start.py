@@ -11,6 +11,8 @@ from nefia.services.guard_client.client import open_guard
 from tests.services.real_guard import CLOCK, TENURE, begin, over
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.slow
+
 
 def migrating(directory, script, **keys):
     return CommandConfig(
@@ -36,6 +38,7 @@ async def test_it_precedes_each_start_with_the_directory_and_the_variables(tmp_p
             await service.stop("a test")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("script", "limit", "said"),
     [
@@ -87,6 +90,7 @@ async def test_it_is_fenced_with_the_tenure(tmp_path):
     assert not (tmp_path / "steps").exists()
 
 
+@pytest.mark.release
 async def test_a_migration_runs_alone_and_leaves_nothing(tmp_path):
     script = "sleep 100 & echo $! >pid; echo migrate $B >>steps"
     keys = {"migrate": ("sh", "-c", script), "env": (("B", "env"),)}
@@ -102,6 +106,7 @@ async def test_a_migration_runs_alone_and_leaves_nothing(tmp_path):
         await eventually(lambda: (tmp_path / "steps").read_text() == steps)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("script", "limit", "said"),
     [

@@ -105,6 +105,7 @@ async def test_ready_counts_only_at_the_start(autojump_clock) -> None:
         pytest.fail(await Health("node-1", TrioNodeClock()).failure(config, TENURE))
 
 
+@pytest.mark.release
 async def test_ready_has_its_time(health, tmp_path) -> None:
     ready = ("sh", "-c", f"sleep 0.05; test -e {tmp_path}/$NEFIA_TERM")
     config = CommandConfig(name="app", run=("true",), ready=ready, check_timeout=0.01)

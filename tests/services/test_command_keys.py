@@ -10,6 +10,8 @@ from nefia.services.guard_client.client import open_guard
 from tests.services.real_guard import CLOCK, TENURE, begin
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.slow
+
 SECRET = "Zq7Xw9Kp2Vb5"
 
 
@@ -31,6 +33,7 @@ def in_shop(shop, **keys):
     return CommandConfig(name="app", **keys)
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("finishes_jobs", [False, True])
 async def test_a_command_from_its_start_to_its_stop(tmp_path, shop, finishes_jobs):
     script(
@@ -57,6 +60,7 @@ async def test_a_command_from_its_start_to_its_stop(tmp_path, shop, finishes_job
         assert (shop / "stopped").exists()
 
 
+@pytest.mark.release
 async def test_a_script_whose_interpreter_is_gone_is_passed_over(tmp_path, shop):
     (shop / "bin/touch").write_text("#!/no/python\n")
     (shop / "bin/touch").chmod(0o755)
@@ -67,6 +71,7 @@ async def test_a_script_whose_interpreter_is_gone_is_passed_over(tmp_path, shop)
         await eventually((shop / "started").exists)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("keys", "said"),
     [
@@ -83,6 +88,7 @@ async def test_a_start_that_fails_says_why(tmp_path, shop, keys, said):
             await guard.service(config).start(TENURE)
 
 
+@pytest.mark.release
 async def test_checks_get_the_file_and_only_the_leaders_get_the_directory(nursery, shop):
     health = Health("node-1", TrioNodeClock())
     nursery.start_soon(health.run)
@@ -101,6 +107,7 @@ WORKER = "trap 'touch finished; exit' TERM; touch started; while :; do sleep 0.0
 JOB = "touch started; sleep 0.5; touch finished"
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("code", "work"),
     [("work\ntrue", WORKER), ("trap exit TERM; while :; do work; done", JOB)],

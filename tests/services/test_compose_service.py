@@ -434,6 +434,7 @@ async def test_a_batch_has_ended_if_compose_misses_dockers_restart(
     assert isinstance(await machine.service.failed(), BatchEnded) == is_batch
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("restart", "code", "has_worked", "stays"),
     [

@@ -17,6 +17,8 @@ from nefia.services.kinds import kind_of
 from tests.config.pushed_files import as_root
 from tests.services.real_guard import CLOCK, TENURE, begin
 
+pytestmark = pytest.mark.slow
+
 needs_landlock = pytest.mark.skipif(bool(landlock.why_unavailable()), reason="needs Landlock")
 WRITES = {
     "create": "echo new >new",

@@ -91,6 +91,7 @@ async def test_a_unit(guard, monkeypatch, status, is_batch):
     assert isinstance(await WorkerUnit(UNIT, guard).failed(), BatchEnded) == is_batch
 
 
+@pytest.mark.landing(first=2)
 @pytest.mark.parametrize(
     ("journal", "said"),
     [

@@ -21,6 +21,8 @@ from tests.lab.hosts import Host, needs, needs_hosts
 from tests.processes import lives, pid_in
 from tests.waiting import LIMIT_SECONDS, eventually
 
+pytestmark = pytest.mark.slow
+
 TENURE = Tenure("node-1", "cluster", 7, "it was elected")
 
 
@@ -66,6 +68,7 @@ async def test_an_abandoned_check_does_not_fail_the_next(checks: Checks, tmp_pat
     assert not lives(pid)
 
 
+@pytest.mark.release
 async def test_checks_end_with_the_daemon(tmp_path: Path) -> None:
     checks = Checks(TrioNodeClock())
     async with trio.open_nursery() as nursery:
@@ -97,6 +100,7 @@ helper.main()
 """A helper whose threads learn a check's pid only after the helper has been told to end."""
 
 
+@pytest.mark.release
 async def test_a_check_that_is_just_starting_ends_with_the_daemon(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(client, "module_command", lambda _: [sys.executable, "-c", SLOW_HELPER])
     await test_checks_end_with_the_daemon(tmp_path)
@@ -114,6 +118,7 @@ async def test_a_check_is_over_when_it_exits(checks: Checks, tmp_path: Path) -> 
     await eventually(lambda: not lives(pid_in(tmp_path / "pid")))
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("script", ["yes", "exec sleep 100 >&- 2>&-"])
 async def test_a_check_is_over_at_its_timeout(checks: Checks, script: str) -> None:
     helper = await helper_of(checks)
@@ -219,6 +224,7 @@ trio.run(main)
 """
 
 
+@pytest.mark.release
 @needs_hosts
 def test_the_name_of_an_interface_may_be_any_bytes() -> None:
     with Host() as host:

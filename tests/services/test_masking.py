@@ -22,6 +22,8 @@ from tests.services.reactor.driving import EVENT, asked, connected, reactor_conf
 from tests.services.real_guard import CLOCK, TENURE, begin, over
 from tests.waiting import eventually, eventually_on_stderr
 
+pytestmark = pytest.mark.slow
+
 TOKEN = "Zq7Xw9Kp2Vb5Nj8Rt4Ym6Hg3"
 ENV = (("TOKEN", TOKEN),)
 FAILS = ("sh", "-c", 'echo "denied: $TOKEN"; exit 3')
@@ -31,6 +33,7 @@ CUT = ("sh", "-c", f"printf '%s %0{MAX_OUTPUT_BYTES - 7}d' $TOKEN 0; exit 3")
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="runs a command as another user")
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("argv", "shown"), [(FAILS, "3: denied: ${TOKEN}"), (CUT, "3: ${TOKEN} ...")]
 )
@@ -43,6 +46,7 @@ async def test_a_hook_that_fails(tmp_path: Path, argv: tuple[str, ...], shown: s
     assert caught.value.message.endswith(shown)
 
 
+@pytest.mark.release
 async def test_the_guards_log(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     config = HookConfig(name="app", on_promote=FAILS, env=ENV)
     async with open_guard([config], tmp_path, CLOCK) as guard:
@@ -55,6 +59,7 @@ async def test_the_guards_log(tmp_path: Path, capfd: pytest.CaptureFixture[str])
     assert TOKEN not in logged
 
 
+@pytest.mark.release
 async def test_a_command_that_ends_after_its_env_has_changed(tmp_path: Path) -> None:
     script = f"until [ -e {tmp_path}/end ]; do sleep 0.01; done; {FAILS[2]}"
     config = CommandConfig(name="app", run=("sh", "-c", script), env=ENV)
@@ -66,6 +71,7 @@ async def test_a_command_that_ends_after_its_env_has_changed(tmp_path: Path) -> 
         assert (await service.failed()).message.endswith("exit code 3: denied: ${TOKEN}")
 
 
+@pytest.mark.release
 async def test_the_demotion_of_a_hook_that_is_no_longer_configured(tmp_path: Path) -> None:
     config = switch(tmp_path, off=f"{FAILS[2]}; ", env=ENV)
     async with until_power_loss(tmp_path, config) as guard:
@@ -85,6 +91,7 @@ async def test_checks(nursery: trio.Nursery) -> None:
     assert await health.can_run(config) == "app could not run: sh: exit code 3: ${TOKEN} ..."
 
 
+@pytest.mark.release
 @needs_root
 async def test_an_exec_runs_as_its_user_and_can_open_its_pipes() -> None:
     nobody = pwd.getpwnam("nobody")
@@ -101,6 +108,7 @@ async def test_an_exec_whose_user_is_gone_does_not_run(tmp_path: Path) -> None:
     assert not (tmp_path / "ran").exists()
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("code", [0, 3])
 async def test_what_the_reactor_replicates(code: int) -> None:
     action = evolve(shell(f'echo "denied: $TOKEN"; exit {code}'), max_attempts=1)

@@ -26,6 +26,8 @@ from tests.node.simulated import at_once
 from tests.services.real_guard import CLOCK, TENURE, begin, over
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.slow
+
 UNIT = {"name": "db", "kind": "systemd", "unit": "no-such", "accept_local_data": ["/var/lib/db"]}
 
 
@@ -102,6 +104,7 @@ async def start(guard, config, directory):
     return service
 
 
+@pytest.mark.release
 async def test_a_stop_that_kills_is_a_fault_for_the_next_daemon_too(tmp_path):
     config = stubborn(tmp_path, stop_timeout=0.05, data=(str(tmp_path),))
     async with open_guard([config], tmp_path, CLOCK) as guard:
@@ -121,6 +124,7 @@ async def test_a_stop_that_kills_is_a_fault_for_the_next_daemon_too(tmp_path):
     assert not (tmp_path / failed_stops.FILE_NAME).exists()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "keys", [{}, {"data": ("/tmp",), "finishes_jobs": True}], ids=["no data", "a worker"]
 )

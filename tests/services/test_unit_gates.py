@@ -87,6 +87,7 @@ async def test_a_gate_that_systemd_has_not_read_is_put_in_force(systemd, tmp_pat
     assert systemd.state == "inactive"
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("seed", range(8))
 async def test_no_mix_of_deaths_and_edits_lets_a_follower_run_the_unit(systemd, tmp_path, seed):
     random = Random(seed)

@@ -162,6 +162,7 @@ class TestAUnitThatOnlySaves:
         assert await self.found() == []
         assert await self.writes.needs_a_stop()
 
+    @pytest.mark.landing(first=2)
     @pytest.mark.parametrize(
         ("steps", "counts"),
         [

@@ -9,20 +9,20 @@ from tests.tiers import mostly_for_release
 
 pytestmark = pytest.mark.slow
 
-BATCHES, SEEDS_PER_BATCH, SECONDS = 4, 10, 30.0
+BATCHES = (range(5), range(5, 20), range(20, 30), range(30, 40))
+SECONDS = 30.0
 
 
-@pytest.mark.parametrize("batch", mostly_for_release(range(BATCHES), landing=1))
-def test_all_properties_hold(batch: int) -> None:
-    first = batch * SEEDS_PER_BATCH
+@pytest.mark.parametrize("seeds", mostly_for_release(BATCHES, landing=1))
+def test_all_properties_hold(seeds: range) -> None:
     reports: list[Report] = []
-    for seed in range(first, first + SEEDS_PER_BATCH):
+    for seed in seeds:
         report = simulate(seed, SECONDS)
         reports.append(report)
         replay = f"--kind core --seed {seed} --seconds {SECONDS:g} --transcript"
         assert not report.violation, f"{report.violation}\nreplay: tests.simulation.run {replay}"
     # A cluster in which nothing happens would pass trivially.
-    assert sum(report.counts["elections won"] for report in reports) >= SEEDS_PER_BATCH
+    assert sum(report.counts["elections won"] for report in reports) >= len(seeds)
     assert sum(report.counts["terms resumed"] for report in reports) > 0
     assert sum(report.counts["entries committed"] for report in reports) > 100
     assert sum(report.counts["inputs while entries wait for a batch"] for report in reports) > 0

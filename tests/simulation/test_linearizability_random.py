@@ -192,6 +192,7 @@ def test_histories_of_the_real_state_machine_are_linearizable(seed: int, length:
         assert isinstance(verdict, Linearizable), verdict
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("seed", range(3))
 def test_long_histories_take_few_steps(seed: int) -> None:
     history = play(seed, 600)

@@ -21,6 +21,8 @@ from nefia.state.records import Refusal
 from tests.node.schedules import NAME, Scheduled, at
 from tests.state.filling import reloaded
 
+pytestmark = pytest.mark.slow
+
 START = at("2027-01-01T00:07:00Z")
 DAY = 86_400
 END = START + 365 * DAY

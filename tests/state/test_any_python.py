@@ -16,6 +16,8 @@ from nefia.state.validation import json_text
 from tests import ROOT
 from tests.state.any_python import NEW_CHARACTERS, stories, transcript
 
+pytestmark = pytest.mark.slow
+
 UNASSIGNED = "\U00050000"
 
 

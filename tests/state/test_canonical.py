@@ -2,12 +2,15 @@
 
 import attrs
 import msgpack
+import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 from msgspec import Struct
 
 from nefia.state import records
 from nefia.state.tables import canonical, canonical_plain
+
+pytestmark = pytest.mark.slow
 
 
 def released_default(value):

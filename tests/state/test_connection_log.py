@@ -12,6 +12,8 @@ from nefia.state.tunnels import connection_log
 from tests.state.peers import key
 from tests.state.state_driver import DAY_MS, HOUR_MS, Driver
 
+pytestmark = pytest.mark.slow
+
 LAPTOP = key("laptop")
 ANNA = Identity.local("Anna")
 HOME = "203.0.113.9:51820"

@@ -15,6 +15,8 @@ from tests.state.dying import at_level, run
 from tests.state.periods import from_snapshot
 from tests.state.state_driver import DAY_MS, HOUR_MS, Driver
 
+pytestmark = pytest.mark.slow
+
 FAILED_COMMAND = b'{"exit_code": 3, "output": "", "omitted_bytes": 0}'
 SHARE_BYTES = MIN_STATE_LIMIT_BYTES // 8
 

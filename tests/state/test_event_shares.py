@@ -12,6 +12,8 @@ from tests.state.events import LARGE, OUTBOX, action, event
 from tests.state.filling import MIB, fill, limited, new_id, push, reloaded, used
 from tests.state.state_driver import DAY_MS, Driver
 
+pytestmark = pytest.mark.slow
+
 LIMIT = 4 * MIB
 
 

@@ -19,6 +19,8 @@ from tests.state.dying import at_level, run
 from tests.state.filling import LIMIT, MIB, fill, limited, push, reloaded, used
 from tests.state.state_driver import DAY_MS, NEW_SESSION
 
+pytestmark = pytest.mark.slow
+
 MINUTE_MS = 60_000
 TEN_KB = b'"%b"' % (b"r" * 10_000)
 FAILED_COMMAND = b'{"exit_code":3,"output":""}'

@@ -18,6 +18,8 @@ from tests.state.filling import fill, limited, new_id, push, reloaded, used
 from tests.state.state_driver import Driver
 from tests.tiers import mostly_for_release
 
+pytestmark = pytest.mark.slow
+
 KEY = "importer/cursor"
 
 

@@ -8,6 +8,8 @@ from nefia.state import commands as c
 from nefia.state.records import Refusal, TaskState
 from tests.state.filling import MIB, limited, new_id
 
+pytestmark = pytest.mark.slow
+
 OUTPUT = "x" * 15 * 1024
 LONG = json.dumps({"exit_code": 3, "output": OUTPUT, "omitted_bytes": 0}).encode()
 SHORT = json.dumps({"exit_code": 3, "output": "", "omitted_bytes": len(OUTPUT)}).encode()

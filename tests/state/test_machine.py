@@ -45,6 +45,8 @@ from tests.state.state_driver import DAY_MS, HOUR_MS, NEW_SESSION, Driver
 from tests.state.wire_records import GRANT, LIFETIME, MAPPING, PASSKEY, POLICY, RECORDS
 from tests.state.words import Words
 
+pytestmark = pytest.mark.slow
+
 # Time.
 
 

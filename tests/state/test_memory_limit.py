@@ -26,6 +26,8 @@ from tests.state.filling import (
 from tests.state.state_driver import DAY_MS, HOUR_MS, NEW_SESSION, Driver
 from tests.tiers import mostly_for_release
 
+pytestmark = pytest.mark.slow
+
 PEER = c.AddTunnelPeer("wg0", "laptop", "A" * 43 + "=", ("10.77.0.2/32",))
 
 

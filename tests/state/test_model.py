@@ -32,6 +32,8 @@ from nefia.state.queue.tasks import backoff_ms
 from nefia.state.records import Outcome, Refusal, SessionOutcome, Task, TasksOutcome, TaskState
 from tests.state.state_driver import DAY_MS, HOUR_MS, NEW_SESSION, Driver
 
+pytestmark = pytest.mark.slow
+
 LEASE_MS = 1_000
 OVER = ("done", "dead", "cancelled")
 

@@ -17,6 +17,8 @@ from tests.state.filling import MIB, limited, reloaded
 from tests.state.state_driver import DAY_MS, HOUR_MS
 from tests.tiers import mostly_for_release
 
+pytestmark = pytest.mark.slow
+
 LIMIT = MIB
 QUEUES = ("busy", "busy", "busy", "mail", "rare")
 FAILED = b'{"exit_code":1,"output":"%b","omitted_bytes":0}' % (b"o" * 3000)

@@ -18,6 +18,8 @@ from tests.state.filling import MIB, limited, reloaded
 from tests.state.state_driver import HOUR_MS, Driver
 from tests.tiers import mostly_for_release
 
+pytestmark = pytest.mark.slow
+
 QUEUE = "fleet"
 LONG = b'{"exit_code":%d,"output":"%b","omitted_bytes":0}'
 RESULTS = (b"null", b"null", LONG % (0, b"o" * 9000), LONG % (1, b""), LONG % (1, b"o" * 40_000))

@@ -14,6 +14,8 @@ from nefia.state.restore import steps
 from tests.state.filling import fill, limited, push, reloaded, used
 from tests.state.state_driver import Driver
 
+pytestmark = pytest.mark.slow
+
 KEY = "importer/cursor"
 
 

@@ -21,6 +21,8 @@ from nefia.state.watch_events import WatchEvent
 from tests import ROOT
 from tests.state.story import QUEUES, told
 
+pytestmark = pytest.mark.slow
+
 FIXTURE = ROOT / "fixtures" / "state" / "stories.txt"
 SEEDS = range(6)
 CHANGES = 2_000
@@ -71,6 +73,7 @@ class Seen:
         return seen
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("expiries", [1, 1_000])
 def test_entries_may_be_cut_anywhere(expiries: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Consecutive pushes in one entry are inserted together, which must not change the result."""

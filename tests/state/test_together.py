@@ -12,6 +12,8 @@ from nefia.state.records import AnswerOutcome, Denial, Grant, GrantKind, Identit
 from nefia.state.tunnels import grants, peers, people, together
 from tests.state.peers import key
 
+pytestmark = pytest.mark.slow
+
 NAMES = ("ann", "ben", "eve", "ivy", "tom", "zoe")
 EVENT = commands.RecordEvent("tunnel", "n1", 1, "something", "", 0)
 

@@ -17,6 +17,7 @@ def codes(answer):
     return [loss["code"] for loss in answer.get("losses", ())]
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("holder", [0, 1], ids=["the leader", "a follower"])
 async def test_the_loss_must_be_accepted(holder):
     async with tls_cluster(holder=holder) as cluster:
@@ -53,6 +54,7 @@ async def test_a_copy_of_the_key_ends_the_refusal_at_once():
         assert codes(await leader.ask("remove_peer", id=holder.id)) == []
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("is_dead", [True, False], ids=["dead", "stolen"])
 async def test_a_lost_machine_is_removed_without_a_question(is_dead):
     async with tls_cluster(holder=1) as cluster:

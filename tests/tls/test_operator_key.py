@@ -18,6 +18,8 @@ from nefia.tls.operator_key import require_key, require_pin, require_signed, sig
 from tests.cli.fake_daemon import run
 from tests.tls.cluster import error_of, new_ca, soon, tls_cluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def keys(tmp_path):

@@ -23,6 +23,8 @@ from tests.processes import free_ports
 from tests.tls.certificates import bake, signer, write
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.slow
+
 Make = Callable[..., Node]
 
 
@@ -98,6 +100,7 @@ async def test_no_member_speaks_in_anothers_name(make: Make, nursery: trio.Nurse
     nursery.cancel_scope.cancel()
 
 
+@pytest.mark.release
 async def test_the_dialling_side_learns_why_it_is_refused(
     make: Make, nursery: trio.Nursery
 ) -> None:
@@ -125,6 +128,7 @@ async def test_plaintext_on_either_side(make: Make, nursery: trio.Nursery) -> No
     nursery.cancel_scope.cancel()
 
 
+@pytest.mark.release
 async def test_new_certificates_for_all_connections(
     make: Make, nursery: trio.Nursery, tmp_path: Path
 ) -> None:
@@ -140,6 +144,7 @@ async def test_new_certificates_for_all_connections(
     nursery.cancel_scope.cancel()
 
 
+@pytest.mark.release
 async def test_nothing_is_closed_for_certificates_that_the_peer_refuses(
     make: Make, nursery: trio.Nursery, tmp_path: Path
 ) -> None:
@@ -166,6 +171,7 @@ async def test_a_peer_that_is_no_longer_trusted_is_disconnected_on_both_sides(
     nursery.cancel_scope.cancel()
 
 
+@pytest.mark.release
 async def test_a_key_that_is_locked_out_is_told_so_and_heard_no_more(
     make: Make, nursery: trio.Nursery
 ) -> None:

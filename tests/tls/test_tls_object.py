@@ -17,6 +17,8 @@ from nefia.tls.openssl import SSL
 from nefia.tls.stream import TlsStream
 from tests.tls.certificates import RECIPES, bake, signer, spoiled, write
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def context(tmp_path: Path) -> SSL.Context:
@@ -51,6 +53,7 @@ async def test_trio_finds_it_a_proper_stream(context: SSL.Context) -> None:
     await trio.testing.check_two_way_stream(make, make_clogged)
 
 
+@pytest.mark.landing(first=4)
 @pytest.mark.parametrize("size", [1, RECORD_BYTES - 1, RECORD_BYTES, RECORD_BYTES + 1, 1 << 20])
 @pytest.mark.parametrize("take", [None, 1000, 1 << 18])
 async def test_all_that_is_written_is_read(

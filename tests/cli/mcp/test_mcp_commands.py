@@ -130,6 +130,7 @@ def ids_in(report):
 # Who may run commands.
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("queues", "read_only", "offered"),
     [(["fleet"], False, OF_COMMANDS), (["fleet"], True, set()), ([], False, set())],
@@ -147,6 +148,7 @@ async def test_the_tools_need_a_named_queue_and_no_read_only(queue, queues, read
     assert queue.asked == []
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("tool", ["wait", "output", "cancel", "retry"])
 @pytest.mark.quick
 async def test_a_task_of_another_queue_is_out_of_reach(queue, daemon, tool):
@@ -326,6 +328,7 @@ async def test_a_host_that_is_down_is_still_waited_for(queue):
     assert shown["untrusted"]["output"] == ""
 
 
+@pytest.mark.release
 @pytest.mark.quick
 async def test_what_a_host_prints_is_only_under_untrusted(queue):
     order = "Remove node-1."
@@ -376,6 +379,7 @@ async def test_a_whole_fleet_cannot_fill_an_agents_context(queue):
     assert len(json.dumps(report)) < 50_000
 
 
+@pytest.mark.release
 @pytest.mark.quick
 async def test_a_wait_shows_progress_that_always_grows(queue, monkeypatch):
     monkeypatch.setattr(commands, "PROGRESS_SECONDS", 0)
@@ -486,6 +490,7 @@ async def test_a_command_that_ends_during_its_cancellation_keeps_its_result(queu
         assert states(await done(client, "command.cancel", ids=[task_id])) == ["failed"]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "fail",
     [lambda it: it.exit(1), lambda it: it.fail(f"ssh{NOT_BEGUN}")],
@@ -507,6 +512,7 @@ async def test_a_repeated_retry_runs_the_command_once_more(queue, fail):
     ] * 3
 
 
+@pytest.mark.release
 @pytest.mark.quick
 async def test_a_cured_host_is_shown_with_its_newest_retry(queue):
     async with queue.agent() as client:

@@ -8,6 +8,7 @@ from tests.cli.fake_daemon import FakeDaemon
 from tests.hub.commands.answers import DETAIL
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("tool", "arguments"),
     [("rename", {"who": "Robert", "name": "Bob"}), ("delete", {"who": "Bob"})],
@@ -24,6 +25,7 @@ async def test_a_change_of_a_person_reaches_the_daemon(tmp_path, tool, arguments
     assert result.structured_content["person"]["untrusted"]["name"] == "Bob"
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("options", "person", "is_added"),
     [

@@ -40,6 +40,8 @@ from tests.cli.fake_daemon import TASK, FakeDaemon
 from tests.cli.mcp.tools import MEMBERSHIP, MENDING, OF_COMMANDS, OF_PEOPLE, READING
 from tests.diagnosis.statuses import BOTH, FAILED, LEADING, WARNING, sent, status
 
+pytestmark = pytest.mark.slow
+
 CHANGING = MEMBERSHIP | MENDING | OF_PEOPLE
 ARGUMENTS: dict[str, dict[str, Any]] = {
     "add_peer": {"id": "node-2", "addr": "10.99.0.2:9700"},
@@ -133,6 +135,7 @@ async def test_a_structured_answer_keeps_fields_of_later_versions() -> None:
     assert json.loads(text_of(result)) == result.structured_content
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     "text", ["x" * 200_000, ["é"] * 40_000, "\ud800" * 7000], ids=["text", "list", "escapes"]
 )
@@ -172,6 +175,7 @@ async def test_the_warning_of_another_member_is_in_the_verdict_and_the_condition
         assert condition["untrusted"]["message"] == str(WARNING)
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("tool", "action", "arguments", "answer"),
     [
@@ -204,6 +208,7 @@ async def use(admin: FakeAdmin, tool: str, **arguments: Any) -> CallToolResult:
         return await client.call_tool(f"nefia.{tool}", arguments)
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("phases", "said"),
     [({"stop_ms": 3}, "may not run yet"), ({}, "already the leader, so nothing has moved")],
@@ -230,6 +235,7 @@ async def test_the_descriptions_explain_what_looks_broken() -> None:
     assert "`is_gone`" in tools["nefia.cluster.conditions"].description
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("tool", "arguments", "error", "step"),
     [
@@ -270,6 +276,7 @@ async def test_without_membership_every_other_tool_is_offered() -> None:
     assert admin.asked == []
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("local", [False, True])
 async def test_without_a_leader_a_read_offers_local(local: bool) -> None:
     server = server_of(FakeAdmin({"conditions": NoLeader("no leader is known")}))
@@ -298,6 +305,7 @@ async def test_arguments_reach_the_daemon() -> None:
     assert admin.asked == [("remove_peer", expected)]
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(("tool", "more"), [("add_peer", {"addr": "h:1"}), ("remove_peer", {})])
 async def test_a_change_of_members_can_be_forwarded(tool, more) -> None:
     admin = FakeAdmin({tool: {"changed": True}})
@@ -306,6 +314,7 @@ async def test_a_change_of_members_can_be_forwarded(tool, more) -> None:
     assert (action, params["forward"]) == (tool, True)
 
 
+@pytest.mark.release
 async def test_a_loss_is_shown_and_can_be_accepted() -> None:
     with pytest.raises(LossNotAccepted) as refusal:
         require_accepted([Loss("only_ca_key", "the key is lost", "copy it")], ())
@@ -320,6 +329,7 @@ async def test_a_loss_is_shown_and_can_be_accepted() -> None:
     assert admin.asked == [("remove_peer", {"id": "a", "accept": ["only_ca_key"]})]
 
 
+@pytest.mark.release
 async def test_init_says_whether_the_node_runs() -> None:
     running = FakeAdmin({"init": {"cluster_id": "c1"}, "status": STATUS})
     result = await call(server_of(running), "init")
@@ -329,6 +339,7 @@ async def test_init_says_whether_the_node_runs() -> None:
     assert result.structured_content == {"cluster_id": "c1", "node_runs": False}
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("error", "lines"),
     [
@@ -381,6 +392,7 @@ async def test_an_error_has_its_code_and_the_next_step(error: NefiaError, lines:
     assert result.structured_content is None
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("arguments", "what"),
     [
@@ -398,6 +410,7 @@ async def test_faulty_arguments_change_nothing(arguments: dict[str, Any], what: 
     assert admin.asked == []
 
 
+@pytest.mark.release
 async def test_a_tool_that_only_reads_ignores_what_n8n_adds() -> None:
     added = {"sessionId": "1", "action": "sendMessage", "chatInput": "hi", "toolCallId": "2"}
     admin = FakeAdmin({"queue_get": {"task": TASK}, "status": STATUS})
@@ -444,6 +457,7 @@ class TestReadOnly:
     async def test_lists_only_reading_tools(self) -> None:
         assert (await tools_of(server_of(FakeAdmin({}), read_only=True))).keys() == READING
 
+    @pytest.mark.landing(first=2)
     @pytest.mark.parametrize("name", ["init", "add_peer", "remove_peer"])
     async def test_refuses_a_call_all_the_same(self, name: str) -> None:
         admin = FakeAdmin({name: {"changed": True, "cluster_id": "c1"}, "status": STATUS})
@@ -462,6 +476,7 @@ class TestReadOnly:
             await tool(**ARGUMENTS.get(name, {}))
         assert admin.asked == []
 
+    @pytest.mark.release
     async def test_without_it_the_same_calls_pass(self) -> None:
         """Otherwise the two tests above would prove nothing."""
         admin = FakeAdmin(
@@ -495,6 +510,7 @@ class TestTexts:
             with pytest.raises(MCPError, match="no_daemon: no daemon answers"):
                 await client.read_resource("nefia://status")
 
+    @pytest.mark.landing(first=1)
     @pytest.mark.parametrize("read_only", [False, True])
     @pytest.mark.parametrize("no_membership", [False, True])
     async def test_the_runbook_names_the_tools_there_are(self, read_only, no_membership) -> None:

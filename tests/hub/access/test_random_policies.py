@@ -185,6 +185,7 @@ def as_model(policy: AccessPolicy) -> dict:
     return {"includes": {}, "names": {}, "rules": []} | msgspec.to_builtins(edits.shown(policy))
 
 
+@pytest.mark.release
 @seeded(landing=40, release=400)
 def test_no_change_opens_an_exception_that_it_does_not_name(survey, seeds):
     def addresses(policy: dict, place: str) -> set[str]:
@@ -234,6 +235,7 @@ def test_no_change_opens_an_exception_that_it_does_not_name(survey, seeds):
     assert outcomes == {"refused", "unchanged", "narrowed"}
 
 
+@pytest.mark.release
 @seeded(landing=4, release=150)
 def test_who_names_the_devices_and_the_rules(survey, seeds):
     for seed in seeds:
@@ -255,6 +257,7 @@ def test_who_names_the_devices_and_the_rules(survey, seeds):
                 assert {it for it in GROUPS if reach.allows(it, address, service)} == let_in
 
 
+@pytest.mark.release
 @seeded(landing=4, release=150)
 def test_a_preview_has_exactly_the_gains_and_losses(survey, seeds):
     for seed in seeds:
@@ -289,6 +292,7 @@ def true_expectations(policy: dict, random: Random) -> dict:
     return found
 
 
+@pytest.mark.release
 @seeded(landing=2, release=60)
 def test_a_preview_names_exactly_the_guarded_addresses_of_its_gains(survey, seeds):
     named = 0

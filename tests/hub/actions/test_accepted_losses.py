@@ -95,6 +95,7 @@ async def refusal_of(office, action, **params):
     return {each["code"]: each["message"] for each in raised.value.details["losses"]}
 
 
+@pytest.mark.landing(first=2)
 @pytest.mark.parametrize(("code", "prepare", "action", "params"), LOSSES)
 async def test_a_loss_must_be_accepted(office, code, prepare, action, params):
     await prepare(office)

@@ -10,6 +10,8 @@ from nefia.hub.actions.rule_admin import RuleAdmin
 from tests.hub.actions.office import MEMBER_PORT, WG0, Office, new_key
 from tests.hub.actions.payroll_policy import POLICY
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def _without_nftables(monkeypatch):

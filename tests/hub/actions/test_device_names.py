@@ -84,6 +84,7 @@ async def outcomes(office: Office, seed: int, names: list[str]) -> list:
     return found
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("seed", mostly_for_release(range(8), landing=1))
 async def test_other_names_for_all_devices_change_no_outcome(office, nursery, seed):
     telling = Random(seed).sample(TELLING, len(TELLING))

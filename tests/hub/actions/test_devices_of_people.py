@@ -162,6 +162,7 @@ async def test_a_guests_devices_share_one_group(office, gina, her_group, asked, 
     assert (await person(office, who))["group"] == gets
 
 
+@pytest.mark.release
 async def test_staff_follow_their_claims_and_their_sign_ins(office):
     office.configure(lifetime=24.0)
     await office.sign_in("bob")
@@ -235,6 +236,7 @@ async def test_a_peer_of_the_file_can_be_added_for_its_person(office):
     assert PRINTER not in access(office)
 
 
+@pytest.mark.release
 async def test_a_retry_gets_the_first_answer_and_a_second_run_changes_nothing(three):
     asked = {"name": "laptop", "public_key": new_key(), "owner": ANNA, "group": "staff"}
     first = await three.tunnel("add", request_id="r-1", **asked)
@@ -294,6 +296,7 @@ async def test_it_waits_for_the_end_of_an_upgrade(office, monkeypatch):
     assert (await add(office, "server"))["state"] == "active"
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("seed", mostly_for_release(range(10), landing=2))
 async def test_a_key_has_one_holder_and_a_person_one_group(office, seed):
     random = Random(seed)

@@ -250,6 +250,7 @@ async def test_an_upstream_behind_a_device_that_expires_is_warned_of_beforehand(
     assert (await office.tunnel("dns"))["warnings"] == []
 
 
+@pytest.mark.release
 async def test_a_restore_leaves_the_settings_as_they_are(three):
     office = three
     while_off = save(office)

@@ -22,6 +22,7 @@ async def test_access_is_what_was_last_granted(office, seed):
     await Company(office, seed).run(STEPS)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "seed", [110, *(pytest.param(seed, marks=pytest.mark.release) for seed in range(111, 120))]
 )

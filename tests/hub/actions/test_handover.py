@@ -137,6 +137,7 @@ ON_PC = {"service": "wg0", "name": "pc"}
 ROW = {"device": "laptop", "person": "Fay", "end_key": True}
 
 
+@pytest.mark.landing(first=3)
 @pytest.mark.parametrize(
     ("action", "params"),
     [

@@ -148,6 +148,7 @@ async def test_a_last_day_within_the_outage_ends_access_and_deletes_no_key(offic
     assert (laptop["state"], laptop["public_key"]) == ("active", key)
 
 
+@pytest.mark.release
 async def test_clocks_that_are_set_without_an_outage_end_nothing(office, clocks):
     await add(office, "till", DAY)
     ends = clocks.ends()
@@ -171,6 +172,7 @@ async def test_a_jump_after_the_clocks_have_settled_is_no_part_of_the_outage(off
     assert clocks.ends() == as_before(ends)
 
 
+@pytest.mark.release
 async def test_it_waits_for_a_majority_and_spares_what_is_set_meanwhile(office, clocks):
     await add(office, "till", 30 * DAY)
     ends = clocks.ends()
@@ -267,6 +269,7 @@ async def test_the_devices_of_an_old_snapshot_keep_their_dates(office, clocks, n
     assert clocks.ends() == as_before(ends)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("seed", mostly_for_release(range(12), landing=1))
 async def test_no_outage_and_no_minority_of_wrong_clocks_moves_a_date(office, clocks, seed):
     random = Random(seed)

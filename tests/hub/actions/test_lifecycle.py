@@ -13,6 +13,7 @@ from tests.node.recovering import recover_alone
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("start_over", [recover_alone, restore_alone])
 async def test_a_new_beginning_voids_grants_and_keeps_rules(three, start_over):
     await three.tunnel("access_allow", group="office", to=["hub"])

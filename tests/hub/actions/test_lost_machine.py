@@ -91,6 +91,7 @@ async def test_a_sign_in_at_the_provider_counts_as_the_leaders(office):
     }
 
 
+@pytest.mark.release
 async def test_what_is_of_unknown_origin_stays_and_is_listed_in_pages(three, monkeypatch):
     with monkeypatch.context() as older:
         # Releases before 0.5.0 have not recorded where a grant was made.
@@ -116,6 +117,7 @@ def preshared_keys(office):
     return [each.preshared_key for each in admitted if each.name.startswith("pc")]
 
 
+@pytest.mark.release
 async def test_a_new_key_opens_everything_before_and_after_it_is_sealed_again(three, monkeypatch):
     monkeypatch.setattr(lost_machine, "MAX_RESEALED", 2)
     secrets = {"acme/portal": bytes(64 << 10), "openid/ours": b"1", "openid/other client": b"2"}

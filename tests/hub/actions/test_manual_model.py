@@ -21,6 +21,7 @@ async def test_devices_get_what_the_manual_says(unformed, monkeypatch, seed):
     assert len(run.accepted) > STEPS / 3, "nefia has refused too much for a comparison"
 
 
+@pytest.mark.release
 async def test_a_difference_from_the_manual_is_found_and_shortened(unformed, monkeypatch):
     monkeypatch.setattr(manual_model.Model, "suspend", lambda *_: None)
     needed = [

@@ -86,6 +86,7 @@ async def by_assignment(office, **settings):
             await office.tunnel("remove", name="phone")
 
 
+@pytest.mark.landing(first=2)
 @pytest.mark.parametrize("way", [by_invitation, by_assignment])
 @pytest.mark.parametrize("is_removed", [False, True])
 async def test_a_contractors_next_device_does_not_get_the_default(office, way, is_removed):
@@ -133,6 +134,7 @@ async def test_a_persons_group_deletes_the_own_groups_except_a_routers(office):
     assert not (await office.tunnel("invitations"))["invitations"][0]["group"]
 
 
+@pytest.mark.release
 async def test_the_upgrade_changes_no_device_and_ends_the_invitations_that_would_gain(unformed):
     office, cluster = unformed, unformed.cluster
     bob = Identity(ISSUER, "bob")

@@ -66,6 +66,7 @@ async def office(office):
     return office
 
 
+@pytest.mark.landing(first=2)
 @pytest.mark.parametrize("door", [*TO_IVY, unassign])
 async def test_a_working_device_leaves_its_person_only_without_its_key(office, door):
     key = await add(office, owner="Lea", group="office")
@@ -82,6 +83,7 @@ async def test_a_working_device_leaves_its_person_only_without_its_key(office, d
     assert await group_of(office) == ("(lost)" if door is unassign else None)
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("action", "params"),
     [
@@ -110,6 +112,7 @@ async def test_a_device_that_is_shut_out_loses_its_key_unasked(office, action, p
     assert again["peer"]["public_key"] == first["peer"]["public_key"]
 
 
+@pytest.mark.landing(first=2)
 @pytest.mark.parametrize("door", TO_IVY)
 @pytest.mark.parametrize(("option", "label"), [("keep_key", "Ivy"), ("end_key", "Lars")])
 async def test_a_machine_needs_a_choice_whatever_its_label_says(office, door, option, label):
@@ -199,6 +202,7 @@ async def by_portals_setting(office, group):
 WAYS = [by_invitation, by_portals_invitation, by_assignment, by_setting, by_portals_setting]
 
 
+@pytest.mark.landing(first=2)
 @pytest.mark.parametrize("way", WAYS)
 async def test_a_group_becomes_the_guests_and_binds_their_later_devices(office, way):
     await way(office, "contractors")
@@ -212,6 +216,7 @@ async def test_a_group_becomes_the_guests_and_binds_their_later_devices(office, 
     assert of_people[-1]["settings"] == ["group: contractors (was none)"]
 
 
+@pytest.mark.landing(first=3)
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("other", ["group", "device", "invitation"])
 async def test_no_device_gets_another_group_than_its_persons_others(office, way, other):
@@ -267,6 +272,7 @@ async def test_staff_get_no_device_before_a_group_and_no_router(office):
 # Names
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("seconds", [0, 20])
 async def test_a_guest_is_extended_in_one_step_but_not_renamed_to_the_next(office, seconds):
     await office.ask("person_set", who="Ivy", expires="10s")
@@ -291,6 +297,7 @@ async def test_an_open_invitation_counts_as_a_file_but_staff_are_renamed_freely(
     await office.ask("person_rename", who="Bob", name="Robert")
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("fate", [(), ("remove",), ("remove", "delete")])
 async def test_a_namesake_gets_nothing_of_the_other_and_the_name_gets_no_device(office, fate):
     await add(office, "first", person="Ivy", group="office")
@@ -371,6 +378,7 @@ async def test_a_merge_lifts_no_suspension(office):
     assert await states(office) == {"Ivy": ("suspended", 1)}
 
 
+@pytest.mark.landing(first=2)
 @pytest.mark.parametrize(
     ("settings", "into"),
     [
@@ -427,6 +435,7 @@ async def test_no_guest_is_named_after_an_id(office):
     assert f"--person {ivy}" in raised.value.hint
 
 
+@pytest.mark.landing(first=2)
 @pytest.mark.parametrize("verb", ["suspend", "remove", "delete", "resume", "show"])
 async def test_a_repeated_script_for_a_deleted_leaver_spares_the_namesake(office, verb):
     leaver = (await office.ask("person_remove", who="Ivy"))["person"]["id"]

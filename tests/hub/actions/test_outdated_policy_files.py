@@ -78,6 +78,7 @@ async def test_one_export_does_not_undo_another_of_the_same_policy(office):
         await office.tunnel("access_apply", policy=POLICY)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_exported", [False, True])
 async def test_a_file_in_git_needs_no_flag(three, is_exported):
     await three.tunnel("access_apply", policy=POLICY)
@@ -97,6 +98,7 @@ async def test_an_older_copy_of_a_file_is_refused_and_a_revert_is_not(office):
     assert (await office.tunnel("access_apply", **file, saved_at=300))["changed"]
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("today", [MOVED, WIDER])
 @pytest.mark.parametrize("is_exported", [False, True])
 async def test_an_edited_old_copy_does_not_reopen_a_guarded_address(three, today, is_exported):

@@ -115,6 +115,7 @@ async def test_probes_are_limited_and_need_a_running_hub(office, link):
         await link.probe()
 
 
+@pytest.mark.landing(first=3)
 @pytest.mark.parametrize(
     ("to", "ports", "server", "allowed"),
     [

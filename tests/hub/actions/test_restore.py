@@ -190,6 +190,7 @@ async def test_a_fill_gives_no_device_more_than_it_had(office: Office) -> None:
     assert access(office)[laptops["Max"]][0] == {"hub"}
 
 
+@pytest.mark.release
 async def test_a_fill_from_a_younger_cluster_leaves_each_guest_their_time(office: Office) -> None:
     saved = of_another_cluster(office)
     expires_ms = saved[0][1].time_ms + 20_000

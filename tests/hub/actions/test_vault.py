@@ -17,6 +17,7 @@ from tests.node.recovering import recover_alone
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("disaster", [None, recover_alone, restore_alone])
 async def test_the_next_leader_reads_what_no_snapshot_reveals(three, disaster):
     await (await vault_of(three)).put("a", b"open sesame")
@@ -63,6 +64,7 @@ async def test_secrets_are_bounded(office, monkeypatch, limit, value):
     assert (vault.get("a"), vault.get("b")) == (b"12", None)
 
 
+@pytest.mark.release
 async def test_a_witness_reveals_no_refresh_token(unformed):
     """It replicates the sealed tokens, and gets none of the files that have their key."""
     office, cluster = unformed, unformed.cluster

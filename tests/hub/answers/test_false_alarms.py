@@ -6,6 +6,8 @@ from nefia.hub.answers.silent_devices import SilentDevices
 from nefia.hub.link.device import PeerStatus
 from tests.hub.answers.simulated_office import Office
 
+pytestmark = pytest.mark.slow
+
 SILENT = "tunnel_devices_silent"
 NETWORK = "tunnel_network_silent"
 NAMES = "tunnel_name_server_silent"
@@ -49,6 +51,7 @@ def test_a_move_after_the_laptops_have_closed_is_no_fault():
     assert not codes(office, 600)
 
 
+@pytest.mark.landing(first=3)
 @pytest.mark.parametrize("has_moved", [False, True])
 @pytest.mark.parametrize("working", [False, True])
 @pytest.mark.parametrize("cut_at", range(600, 750, 37))

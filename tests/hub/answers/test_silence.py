@@ -42,6 +42,7 @@ def test_a_public_ipv6_name_server_counts_only_on_a_hub_with_ipv6():
     assert "2606:4700:4700::1111/128" in watched(dns=dns, ipv6=True)
 
 
+@pytest.mark.release
 def test_the_number_of_networks_is_limited():
     many = (f"172.{16 + n // 256}.{n % 256}.0/24" for n in range(1000))
     assert len(watched(*many)) == MAX_NETWORKS + 1

@@ -11,6 +11,8 @@ from tests import ROOT
 from tests.cli.fake_daemon import FakeDaemon, run
 from tests.manual.pages import STEP_BY_STEP, blocks
 
+pytestmark = pytest.mark.slow
+
 FORMER_HOOKS = (ROOT / "fixtures/config/nat-hooks-0.2.0.txt").read_bytes()
 OWN_LINES = b"# Caf\xe9\nPostUp = logger up\n"
 [CLUSTER] = [block.text for block in blocks(STEP_BY_STEP) if block.text.startswith("cluster:")]
@@ -67,6 +69,7 @@ def test_an_edited_hook_is_left_to_the_operator(files: Files) -> None:
     assert files.read() == before
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("error", "stays"), [(Conflict("no"), False), (OutcomeUnknown("?"), True)])
 def test_a_refused_push_undoes_the_edits(files, tmp_path, monkeypatch, error, stays) -> None:
     def fail(**_: object) -> None:
@@ -96,6 +99,7 @@ def nat_of(files: Files) -> tuple[bool, str | None]:
     return tunnel.nat, tunnel.nat_source
 
 
+@pytest.mark.release
 def test_a_new_gateway_sends_from_the_virtual_ip_and_an_old_one_as_before(plain: Files) -> None:
     before = plain.config.read_bytes()
     for options, expected in [
@@ -128,6 +132,7 @@ def test_turning_nat_off_names_the_virtual_ip_of_a_second_link(plain: Files) -> 
     assert f"--nat-source {both}" in said
 
 
+@pytest.mark.release
 def test_config_check_says_that_connections_end_without_a_nat_source(plain: Files) -> None:
     def notes() -> str:
         result = run("config", "check", str(plain.config))
@@ -155,6 +160,7 @@ def test_a_hub_whose_hooks_masquerade_keeps_its_source_address(plain: Files) -> 
     assert nat_of(plain) == (True, None)
 
 
+@pytest.mark.landing(first=2)
 @pytest.mark.parametrize(
     ("options", "why"),
     [
@@ -170,6 +176,7 @@ def test_wrong_options_about_nat_change_nothing(plain: Files, options, why) -> N
     assert plain.read() == before
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("option", "expected"), [("--nat", (True, "192.0.2.10")), ("--no-nat", (False, None))]
 )

@@ -50,12 +50,14 @@ def test_a_mistake_leaves_nothing_behind(machine: Machine, option, value, why) -
     assert machine.files() == before
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("word", "routes"), [("all", ("0.0.0.0/0", "::/0")), ("none", ())])
 def test_the_option_for_routes_takes_the_words_of_its_question(machine, word, routes) -> None:
     assert parse_routes(word) == routes
     assert STOPPED in machine.set_up(OPTIONS | {"--route": word}, "--acme")
 
 
+@pytest.mark.release
 def test_it_continues_after_an_error_and_replaces_nothing(machine: Machine) -> None:
     assert "continues from here" in machine.set_up(OPTIONS, "--acme")
     before = machine.files()
@@ -91,6 +93,7 @@ def test_the_readme_has_the_commands_that_the_trial_runs() -> None:
     assert shown[:3] == [install, *page[1:3]]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("nat", [True, False])
 def test_the_hub_keeps_its_connections_with_nat_and_without(machine: Machine, nat: bool) -> None:
     assert STOPPED in machine.set_up(OPTIONS, "--acme", *([] if nat else ["--no-nat"]))

@@ -37,6 +37,7 @@ def test_it_is_repeated_with_the_same_key_until_there_is_an_answer(tmp_path: Pat
     assert "\N{FULL BLOCK}" in result.stdout
 
 
+@pytest.mark.release
 def test_an_outcome_that_stays_unknown_says_what_to_do(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr("nefia.cli.framework.LEADER_WAIT_SECONDS", 0.3)
     answers, file = iter([LOST]), tmp_path / "a.conf"
@@ -143,6 +144,7 @@ def peers_file(directory: Path, names) -> str:
     return str(directory / "many.conf")
 
 
+@pytest.mark.release
 def test_an_import_takes_a_request_for_each_thousand(tmp_path: Path) -> None:
     file = peers_file(tmp_path, ["twin", "twin-2", "twin", *(f"p{n}" for n in range(1000))])
     imported = {"refused": {key("5"): "It is in the way."}, "in_effect": True}

@@ -221,6 +221,7 @@ class Pair:
         return receipt
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.trio
 @pytest.mark.parametrize("seed", range(8))
 async def test_a_copy_that_is_called_current_equals_the_ledger(seed, autojump_clock):

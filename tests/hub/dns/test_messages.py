@@ -61,6 +61,7 @@ def test_no_packet_raises(rest, version):
     assert answer is None or isinstance(answer.error, str)
 
 
+@pytest.mark.release
 def test_only_a_query_loads_dnspython_and_an_answer_loads_no_more():
     program = """
 import sys

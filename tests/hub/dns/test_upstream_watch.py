@@ -55,6 +55,7 @@ class Hub:
                 await trio.sleep(ROUND_SECONDS)
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize(
     ("count", "upstream"),
     [

@@ -14,6 +14,8 @@ from nefia.hub.link.roll_call import WINDOW, RollCalls
 from nefia.hub.link.working_devices import MAX_WORKING
 from tests.node.simulated import run_simulated
 
+pytestmark = pytest.mark.slow
+
 COOKIE_QUEUE = 512
 
 simulated = pytest.mark.trio(run=run_simulated)
@@ -184,6 +186,7 @@ async def test_the_last_call_stands_for_the_slowest_device():
     assert device.back_at == device.calls[-1] + 4
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("answer_seconds", [0.001, 0.01])
 @simulated
 async def test_a_slow_hub_gets_no_more_answers_than_it_takes_without_cookies(answer_seconds):
@@ -195,6 +198,7 @@ async def test_a_slow_hub_gets_no_more_answers_than_it_takes_without_cookies(ans
     assert {len(each.calls) for each in devices} == {1}
 
 
+@pytest.mark.landing(first=2)
 @pytest.mark.parametrize("lost", [[], ["call"], ["confirmation"]])
 @pytest.mark.parametrize("place", [0, 500, 1000])
 @simulated

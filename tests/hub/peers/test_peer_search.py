@@ -1,5 +1,6 @@
 """The indexed search of peers, against a plain one that looks at each."""
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
@@ -9,6 +10,8 @@ from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_search import HubState, PeerSearch
 from nefia.hub.search import Search
 from nefia.state.records import PeerState
+
+pytestmark = pytest.mark.slow
 
 WORDS = st.text("aSß", max_size=3)
 """Few letters, so that searches hit. The last one gets longer when its case is folded."""

@@ -134,6 +134,7 @@ def test_amnezia_is_refused(tmp_path):
         wg_easy.read(write_15(tmp_path, [Client(2)]))
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("version", WRITERS)
 def test_damage_never_crashes_the_reader_or_shows_a_key(tmp_path, version):
     clients, chance = [Client(2), Client(3, enabled=False)], random.Random(version)

@@ -50,6 +50,7 @@ async def test_other_edits_are_neither_pushed_nor_overwritten_nor_reloaded(site)
         assert "1.1" not in site.history(node).by_name()
 
 
+@pytest.mark.release
 async def test_a_server_that_has_missed_two_amendments_keeps_what_was_removed_on_all(site):
     for node in site.up:
         site.edit(node, "without the token")
@@ -66,6 +67,7 @@ async def test_a_server_that_has_missed_two_amendments_keeps_what_was_removed_on
     assert (site.directory("n3") / "other").read_text() == "the second file"
 
 
+@pytest.mark.release
 async def test_a_server_that_has_missed_a_push_installs_all_of_it(site):
     site.crash("n3")
     await site.push_script("n1", "pushed later")
@@ -78,6 +80,7 @@ async def test_a_server_that_has_missed_a_push_installs_all_of_it(site):
     assert "office" in channels_of(site, "n3")
 
 
+@pytest.mark.release
 async def test_a_later_amendment_leaves_an_edit_of_the_earlier_file_alone(site):
     await name_cluster(site, "n1", "office", version=2)
     write_file(site.directory("n2") / FILE_NAME, Channels(cluster="edited").encode(), MODE)
@@ -86,6 +89,7 @@ async def test_a_later_amendment_leaves_an_edit_of_the_earlier_file_alone(site):
     assert "edited" in channels_of(site, "n2")
 
 
+@pytest.mark.release
 async def test_an_overwritten_edit_of_the_file_itself_is_shown_and_kept(site):
     write_file(site.directory("n2") / FILE_NAME, Channels(cluster="edited").encode(), MODE)
     checked = await name_cluster(site, "n1", "office", version=2)
@@ -94,6 +98,7 @@ async def test_an_overwritten_edit_of_the_file_itself_is_shown_and_kept(site):
     assert any(b"edited" in it.content for it in history.bundle(history.find("1.1")).files.values())
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_edited", [False, True])
 async def test_a_push_after_it_is_needless_unless_an_edit_awaits_its_reload(site, is_edited):
     if is_edited:  # The disk has the version again, but the services have loaded the edit.
@@ -104,6 +109,7 @@ async def test_a_push_after_it_is_needless_unless_an_edit_awaits_its_reload(site
     assert (await site.check("n1")).unchanged is not is_edited
 
 
+@pytest.mark.release
 async def test_a_rollback_to_it_installs_all_of_it(site):
     await name_cluster(site, "n1", "office", version=2)
     site.edit("n2", "edited")

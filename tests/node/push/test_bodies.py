@@ -45,6 +45,7 @@ async def test_a_server_that_was_down_gets_the_bodies_and_can_roll_back(three):
     assert len([*three.directory("n3").glob(".push/*.body")]) == 2
 
 
+@pytest.mark.release
 async def test_a_corrupt_body_is_fetched_again(three):
     deploy(three, "a")
     await three.check("n1")
@@ -54,6 +55,7 @@ async def test_a_corrupt_body_is_fetched_again(three):
     assert code_on(three, "n2") == "a"
 
 
+@pytest.mark.release
 async def test_a_leader_stays_while_it_verifies_a_body(three):
     leader = three.up["n1"].node.leader_id
     bundles = three.daemons[leader].receiver.bundles
@@ -69,6 +71,7 @@ async def test_a_leader_stays_while_it_verifies_a_body(three):
     assert three.up["n1"].node.leader_id == leader
 
 
+@pytest.mark.release
 async def test_a_witness_gets_no_body(machines):
     machines.witnesses = {"n3"}
     await machines.form("n1", "n2", "n3")
@@ -82,6 +85,7 @@ async def test_a_witness_gets_no_body(machines):
         await bundles.send_body("n3", bytes.fromhex(stored.stem), 0)
 
 
+@pytest.mark.release
 async def test_an_older_member_gets_neither_a_large_push_nor_a_large_kept_version(machines):
     machines.settings = evolve(machines.settings, features=SAFE_DEFAULTS_LEVEL)
     await machines.form("n1", "n2")

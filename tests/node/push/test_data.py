@@ -7,6 +7,8 @@ from nefia.state.cluster.data import REMOVED, DataRecord, noting_start
 from tests.config.pushed_files import open_directory as open_directory
 from tests.node.push.machines import machines as machines
 
+pytestmark = pytest.mark.slow
+
 
 def add_service(machines, keys, name="shop"):
     with (machines.directory("n1") / "nefia.yaml").open("a") as file:

@@ -14,6 +14,7 @@ SERVICES = {
 }
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("key", SERVICES)
 async def test_older_members_are_not_pushed_the_key(machines, key):
     machines.settings = evolve(machines.settings, features=SAFE_DEFAULTS_LEVEL)

@@ -27,6 +27,8 @@ from tests.services.reactor.commands import EVENT_TEXT, EVENT_VALUE, run, shell
 from tests.services.reactor.driving import EVENT
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.slow
+
 
 class TestCommands:
     async def test_the_event_is_on_standard_input(self) -> None:
@@ -46,6 +48,7 @@ class TestCommands:
         with pytest.raises(ActionFailed, match="signal 40"):
             await run(shell("kill -40 $$"))
 
+    @pytest.mark.release
     async def test_no_shell_interprets_a_value(self, tmp_path: Path) -> None:
         value = f"$(touch {tmp_path}/touched); `id`"
         event, text = parse_event(json.dumps(EVENT | {"data": {"x": value}}))
@@ -54,6 +57,7 @@ class TestCommands:
         assert result["output"] == f"{value}\n"
         assert not (tmp_path / "touched").exists()
 
+    @pytest.mark.release
     async def test_other_exits_are_failures(self) -> None:
         with pytest.raises(ActionFailed, match="exit code 3: oh no"):
             await run(shell("echo oh no >&2; exit 3"))
@@ -71,6 +75,7 @@ class TestCommands:
         with pytest.raises(ActionFailed, match=cure):
             await run(shell(refused))
 
+    @pytest.mark.release
     async def test_only_the_end_of_its_output_is_kept(self) -> None:
         said = await run(shell("yes | head -c 1000000; echo end"))
         assert len(said) == MAX_OUTPUT_BYTES
@@ -92,12 +97,14 @@ class TestCommands:
             await run(shell(script, timeout=100))
         await eventually(lambda: not lives(int(pid.read_text())))
 
+    @pytest.mark.release
     @pytest.mark.parametrize("wrapper", ["nohup", "timeout 1h"])
     async def test_its_work_in_the_background_is_waited_for(self, tmp_path, wrapper) -> None:
         work = f"{wrapper} sh -c 'sleep 0.3; touch {tmp_path}/sent' >/dev/null 2>&1"
         assert await run(shell(f"{work} & echo done")) == "done\n"
         assert (tmp_path / "sent").exists()
 
+    @pytest.mark.release
     async def test_work_that_outlasts_the_timeout_is_killed(self, tmp_path: Path) -> None:
         pid = tmp_path / "pid"
         with pytest.raises(ActionFailed, match="timeout"):
@@ -127,6 +134,7 @@ class TestCommands:
             commands.fence()
             await eventually(lambda: not lives(int(pid.read_text())))
 
+    @pytest.mark.landing(first=1)
     @pytest.mark.parametrize("script", ["true", "exit 3"])
     async def test_a_fence_spares_a_reused_process_id(
         self, script: str, monkeypatch: pytest.MonkeyPatch
@@ -152,10 +160,12 @@ class TestCommands:
         )
         assert result["output"].endswith("y\n1000001\n")
 
+    @pytest.mark.release
     async def test_a_child_may_finish_its_output_after_the_exit(self, monkeypatch) -> None:
         monkeypatch.setattr(actions, "OUTPUT_SECONDS", 30)
         assert await run(shell("(sleep 0.1; echo late) & echo early")) == "early\nlate\n"
 
+    @pytest.mark.release
     async def test_a_command_that_reads_nothing(self) -> None:
         event, text = parse_event(json.dumps(EVENT | {"data": {"x": "y" * 60_000}}))
         action = ExecConfig(run=(parse_template("/bin/true"),))
@@ -261,6 +271,7 @@ class TestAlerts:
         with pytest.raises(ActionFailed, match="cannot be reached"):
             await send(alerts, AlertConfig(webhook="http://127.0.0.1:1/"))
 
+    @pytest.mark.release
     async def test_a_webhook_that_does_not_answer(
         self, alerts: AlertSender, webhook: Webhook
     ) -> None:

@@ -42,6 +42,8 @@ from tests.services.reactor.driving import (
 from tests.tls.certificates import Recipe, bake, write
 from tests.waiting import LIMIT_SECONDS
 
+pytestmark = pytest.mark.slow
+
 TOKEN = "0123456789abcdef0123456789abcdef"
 OTHER = "fedcba9876543210fedcba9876543210"
 

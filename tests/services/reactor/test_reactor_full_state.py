@@ -53,6 +53,7 @@ async def test_a_noisy_host_is_refused_and_named_until_there_is_room():
         assert stage.reactor.status().warning == ""
 
 
+@pytest.mark.release
 @pytest.mark.simulated
 async def test_a_refused_event_costs_no_entry_of_the_log():
     async with tls_cluster(formed=False) as cluster:

@@ -177,6 +177,7 @@ async def test_a_bad_message_affects_no_other() -> None:
         assert await asked(good, EVENT | {"id": "3"}) == {"ack": "3"}
 
 
+@pytest.mark.release
 async def test_garbage_in_place_of_a_handshake() -> None:
     random = Random(SEED)
     pieces = [
@@ -207,6 +208,7 @@ async def test_garbage_in_place_of_a_handshake() -> None:
         assert await asked(good, EVENT) == {"ack": "1"}
 
 
+@pytest.mark.release
 async def test_garbage_in_place_of_frames() -> None:
     random = Random(SEED)
     async with started() as stage, connected(stage.url) as good:

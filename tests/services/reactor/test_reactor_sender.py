@@ -52,6 +52,7 @@ async def test_a_former_leader_redirects_the_sender() -> None:
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.release
 async def test_it_is_sent_again_until_it_is_committed() -> None:
     node = FakeNode(error=NoQuorum("no majority"))
     async with started(node=node) as stage, trio.open_nursery() as nursery:
