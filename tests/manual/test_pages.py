@@ -118,6 +118,11 @@ def test_commands_and_options_exist(page):
     assert not any(map(hides_commands, blocks(page)))
 
 
+def file_of_module(name):
+    path = ROOT / name.replace(".", "/")
+    return path / "__main__.py" if path.is_dir() else path.with_suffix(".py")
+
+
 @EVERY_PAGE
 def test_paths_in_the_repository_exist(page):
     words = [word for text in code_spans(page) + shown_commands(page) for word in text.split()]
@@ -128,7 +133,7 @@ def test_paths_in_the_repository_exist(page):
         elif slash and first in PACKAGES:
             assert (ROOT / "nefia" / word).exists(), word
         elif re.fullmatch(r"(tests|tools|benchmarks)(\.\w+)+", word):
-            assert (ROOT / f"{word.replace('.', '/')}.py").exists(), word
+            assert file_of_module(word).exists(), word
 
 
 @EVERY_PAGE
@@ -139,7 +144,7 @@ def test_developer_commands_name_real_sessions_and_options(page):
         if found := re.search(r"nox -s ([\w ]+)", command):
             named += found[1].split()
         if found := re.match(r"(?:\.venv/bin/python -m (\S+)|(scripts/\S+)) ", command):
-            text = (ROOT / (found[2] or f"{found[1].replace('.', '/')}.py")).read_text()
+            text = (ROOT / found[2] if found[2] else file_of_module(found[1])).read_text()
             options = [word for word in shlex.split(command, comments=True) if word[:2] == "--"]
             assert [option for option in options if option not in text] == [], command
     assert set(named) <= set(sessions)
