@@ -134,7 +134,7 @@ def push_singly(kind: type[TaskQueue], address: str, path: str, seconds: float) 
     return tasks / taken
 
 
-class Site:
+class RunningSystem:
     """One system's servers, with a producer and a growing number of workers."""
 
     def __init__(self, system: System[TaskQueue], directory: Path, stack: ExitStack) -> None:
@@ -214,14 +214,14 @@ def one_round(system: System[TaskQueue], plan: Plan, directory: Path) -> dict[st
     """Return the figures by their column."""
     rates = {}
     with ExitStack() as stack:
-        site = Site(system, directory, stack)
-        site.grow_to(1)
-        delay_ms = site.delay_ms()
+        running = RunningSystem(system, directory, stack)
+        running.grow_to(1)
+        delay_ms = running.delay_ms()
         for workers in sorted(plan.workers):
-            site.grow_to(workers)
+            running.grow_to(workers)
             for task_ms in plan.task_ms:
-                rates[task_ms, workers] = site.tasks_a_second(task_ms, plan.seconds)
-        pushes = site.pushes_a_second(plan.seconds)
+                rates[task_ms, workers] = running.tasks_a_second(task_ms, plan.seconds)
+        pushes = running.pushes_a_second(plan.seconds)
     columns = {f"{ms} ms, {n} worker{'s' * (n > 1)}": rates[ms, n] for ms, n in sorted(rates)}
     return {**pushes, **columns, DELAY: delay_ms}
 

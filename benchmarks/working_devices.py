@@ -64,7 +64,7 @@ class Trial(NamedTuple):
     cookies: int
 
 
-class Company:
+class HubInUse:
     def __init__(
         self, release: str | None, idle: int, options: argparse.Namespace, stack: ExitStack
     ) -> None:
@@ -157,11 +157,11 @@ def main() -> None:
         sites["release"] = RELEASES[-1], options.idle
     rows = []
     with ExitStack() as stack:
-        companies = {name: Company(*site, options, stack) for name, site in sites.items()}
+        hubs = {name: HubInUse(*site, options, stack) for name, site in sites.items()}
         for fault in options.faults or MOVES:
-            trials = {name: [] for name in companies}
-            for name in [*companies] * options.trials:
-                trials[name].append(companies[name].trial(fault))
+            trials = {name: [] for name in hubs}
+            for name in [*hubs] * options.trials:
+                trials[name].append(hubs[name].trial(fault))
                 print(f"{name}, {fault}:", *summary(trials[name][-1:]), file=sys.stderr)
             rows += [[fault, name, *summary(found)] for name, found in trials.items()]
     columns = ["fault", "site", "busy: median / worst", "typists", "last device", "cookies"]

@@ -23,7 +23,7 @@ SERVER6 = "2001:db8::22"
 LAPTOP = [f"{IPV4.tunnel}11", f"{IPV6.tunnel}11"]
 
 
-class Office:
+class HubWithLinks:
     """The hub's machine has eth0 in the office, whose server routes everything else back to it."""
 
     def __init__(self, site: Site) -> None:
@@ -95,9 +95,9 @@ def device_reached_from(host: Host) -> list[str]:
 
 
 @pytest.fixture
-def office(workdir) -> Iterator[Office]:
+def office(workdir) -> Iterator[HubWithLinks]:
     with Site(workdir, namespaces(), count=1, network=DUAL_STACK) as site:
-        yield Office(site)
+        yield HubWithLinks(site)
 
 
 def test_guests_stay_out_while_containers_and_virtual_machines_work(office):
@@ -158,7 +158,7 @@ def test_only_a_network_that_is_named_opens_connections_to_a_device(office, nat)
     assert device_reached_from(guest) == []
 
 
-def await_return_by_its_link(office: Office, guest: Host, address: str) -> None:
+def await_return_by_its_link(office: HubWithLinks, guest: Host, address: str) -> None:
     """The guest has two networks on one link, and the hub's machine routes between them."""
     office.hub.shell(f"ip route add 10.201.0.0/24 via {address}")
     seen = "nft 'table ip t { chain c { type filter hook prerouting priority 0; %s counter; }; }'"
@@ -209,7 +209,7 @@ def test_a_link_that_has_routed_by_its_own_switch_goes_on_but_reaches_no_device(
     assert device_reached_from(guest) == []
 
 
-def keep_etc_private(office: Office) -> None:
+def keep_etc_private(office: HubWithLinks) -> None:
     office.hub.shell(
         "mkdir /run/upper /run/work",
         "mount -t overlay overlay -o lowerdir=/etc,upperdir=/run/upper,workdir=/run/work /etc",
@@ -217,7 +217,7 @@ def keep_etc_private(office: Office) -> None:
     )
 
 
-def prepare_host(office: Office, *options: str) -> None:
+def prepare_host(office: HubWithLinks, *options: str) -> None:
     """The PATH has no dockerd, as with Podman."""
     office.hub.run("env", "PATH=/usr/bin:/bin", str(ROOT / "scripts/prepare-host"), *options)
 
@@ -308,7 +308,7 @@ def test_a_host_that_was_prepared_for_a_container_routes_only_if_it_did(office, 
     at_leisure(lambda: answers(guest, SERVER) == has_routed, "the table is back")
 
 
-def upgrade_steps(office: Office) -> list[str]:
+def upgrade_steps(office: HubWithLinks) -> list[str]:
     checked = office.daemon.run(*office.daemon.argv_of(None, "config", "check", "-o", "json"))
     notes = json.loads(checked.stdout)["notes"]
     return [each for each in notes if each.startswith("Before the upgrade:")]

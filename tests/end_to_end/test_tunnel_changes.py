@@ -23,7 +23,7 @@ OPEN = 4711
 CLOSED = 4712
 
 
-class Office:
+class RestrictedTunnel:
     """Two servers with a hub. Its file has a laptop, which may reach only the port `OPEN`."""
 
     def __init__(self, site):
@@ -70,9 +70,9 @@ def refused_reload(node):
 
 def test_a_renamed_tunnel_never_runs_without_its_rules(tmp_path):
     with manual_site(tmp_path, count=3) as site:
-        office = Office(site)
-        first = office.first
-        assert office.is_restricted()
+        tunnel = RestrictedTunnel(site)
+        first = tunnel.first
+        assert tunnel.is_restricted()
         text = first.path(CONFIG).read_text()
         first.path(CONFIG).write_text(text.replace("name: wg0", "name: vpn"))
 
@@ -80,44 +80,44 @@ def test_a_renamed_tunnel_never_runs_without_its_rules(tmp_path):
         assert way_on in first.refused("config", "check")
         assert way_on in first.refused("config", "push", "--yes", "--force")
         assert way_on in refused_reload(first)
-        assert office.is_restricted()
+        assert tunnel.is_restricted()
 
-        office.second.path(CONFIG).write_text(
-            office.second.path(CONFIG).read_text().replace("name: wg0", "name: vpn")
+        tunnel.second.path(CONFIG).write_text(
+            tunnel.second.path(CONFIG).read_text().replace("name: wg0", "name: vpn")
         )
-        for node in (office.second, first):
+        for node in (tunnel.second, first):
             node.stop()
-        for node in (office.second, first):
+        for node in (tunnel.second, first):
             node.start()
         at_leisure(lambda: way_on in str(first.ask("service_list")), "the tunnel does not start")
-        for node in (office.second, first):
+        for node in (tunnel.second, first):
             assert "wg0" not in node.host.run("ip", "-brief", "link")
 
         first.type(f"{way_on} --yes")
-        assert office.laptop_reaches(CLOSED, 30)
+        assert tunnel.laptop_reaches(CLOSED, 30)
 
 
 def test_an_import_moves_the_peers_and_no_edit_seems_to_revoke_a_copy(tmp_path):
     with manual_site(tmp_path, count=3) as site:
-        office = Office(site)
-        first, second = office.first, office.second
+        tunnel = RestrictedTunnel(site)
+        first, second = tunnel.first, tunnel.second
         assert "1 imported" in second.type(f"nefia tunnel import {FILE}")
         for node in (first, second):
             assert "[Peer]" not in node.path(FILE).read_text()
-        assert office.is_restricted()
+        assert tunnel.is_restricted()
 
         # An import of an earlier release has left the peers in the file, as this rollback does.
         first.type("nefia config rollback --yes --force")
-        assert first.path(FILE).read_text() == office.with_laptop
+        assert first.path(FILE).read_text() == tunnel.with_laptop
         leader = site.serving()
-        leader.install(FILE, office.without_laptop, 0o600)
+        leader.install(FILE, tunnel.without_laptop, 0o600)
         removal = "nefia tunnel remove --service wg0 -- laptop"
         assert removal in leader.refused("config", "check")
         assert removal in leader.refused("config", "push", "--yes")
         assert removal in leader.refused("service", "reload", "wg0")
         assert removal in refused_reload(leader)
-        assert office.laptop_reaches(OPEN, 30)
+        assert tunnel.laptop_reaches(OPEN, 30)
 
         leader.type(removal)
         leader.type("nefia config push --yes")
-        assert not office.laptop_reaches(OPEN, 2)
+        assert not tunnel.laptop_reaches(OPEN, 2)
