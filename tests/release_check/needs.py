@@ -15,7 +15,7 @@ NPM_PACKAGES = ("@modelcontextprotocol/inspector@2.19.0", "oidc-provider@9")
 
 # nginx comes first, since LemonLDAP::NG would otherwise bring another web server.
 FOR_NODES = """
-acl bind9-dnsutils chromium groff-base openssh-client openssh-server pebble systemd
+acl bind9-dnsutils chromium groff-base openssh-client openssh-server pebble sqlite3 systemd
 spin gcc libc6-dev
 etcd-server patroni postgresql python3-etcd
 golang-go gunicorn python3-celery ruby
