@@ -56,6 +56,7 @@ def test_only_the_leader_mounts_a_volume(site: Site, hub: ManualHub):
     unit, service = (block.text for block in blocks("docs/guides/volumes.md"))
     first, second = hub.form(PATIENT, count=2)
     lead_with(site, first)
+    site.observer.waive(Check.WRONG_DOWNTIME, because="the client does not wait for the volume")
     for machine in site.powered:
         machine.write("etc/systemd/system/data-volume.service", unit)
         machine.type("mkdir /srv/data && echo data /srv/data tmpfs noauto >> /etc/fstab")
