@@ -207,9 +207,9 @@ class PersonShow(Who, Read[PersonDetail]):
 
 
 class PersonAdd(Change[PersonDetail]):
-    """Add a person who has neither signed in nor been invited. A known one stays unchanged. A name
-    that stands for somebody else, or is alike theirs, is refused with `conflict`. With
-    `is_namesake`, a new guest is added in any case."""
+    """Add a person who has neither signed in nor been invited. One who is known by this subject or
+    email address stays unchanged. A name that stands for somebody, or is alike theirs, is refused
+    with `conflict`. With `is_namesake`, a new guest is added in any case."""
 
     action = "person_add"
 

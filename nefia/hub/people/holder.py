@@ -47,10 +47,11 @@ def for_owner(owner: str, roster: Roster, *, is_namesake: bool) -> Person:
         hint = f"for a device of theirs, give --person {same.id} instead of --owner"
         raise namesakes.is_known(subject, same, roster.now, hint)
     if alike and not is_namesake:
-        hint = (
-            f"if so, give their id as the person, as in --person {alike[0].id}, and no --owner; "
-            "if it is somebody else, add --namesake"
-        )
+        likeliest = alike[0]
+        step = f"give their id as the person, as in --person {likeliest.id}, and no --owner"
+        if rule.standing(likeliest, roster.now) != "active":
+            step = f"they are kept out, as nefia person show {likeliest.id} says"
+        hint = f"if so, {step}; if it is somebody else, add --namesake"
         raise namesakes.is_in_doubt(subject, alike, roster.now, hint)
     return roster.new_guest(subject)
 

@@ -57,7 +57,7 @@ class Roster:
         name = composed(who)
         found: set[Person] = {*index.by_name.get(name, ()), *index.by_subject.get(who, ())}
         if not found:
-            hint = "see nefia person list, or run nefia person add"
+            hint = "nefia person list has the names and ids; nefia person add adds somebody new"
             raise NotFound(f"there is no person {who}", hint=hint, reason="no_such_person")
         found.update(index.by_former_name.get(name, ()))
         if len(found) > 1:

@@ -94,6 +94,10 @@ class KnownPeople:
         return {_spelling(person.subject)}
 
 
+def is_address(text: str) -> bool:
+    return _ADDRESS.fullmatch(text) is not None
+
+
 def _texts_of(person: Person) -> set[str]:
     return {person.subject, person.name, *person.former_names}
 

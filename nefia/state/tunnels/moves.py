@@ -97,9 +97,9 @@ def _objection_to_merge(tunnels: Tunnels, guest: Person, there: Person, now: int
     if len(groups) > 1:
         return Refusal(
             "conflict",
-            f"{guest.id} and {there.id} have different groups "
-            f"({listed(sorted(each or 'none' for each in groups))}). Give both the same with "
-            "nefia person set.",
+            f"{guest.name} ({guest.id}) and {there.name} ({there.id}) have different groups. "
+            f"Between them they have {listed(sorted(each or 'none' for each in groups))}. "
+            "Give both the same with nefia person set.",
         )
     routers = [it.name for it in People(tunnels).devices(guest.identity) if is_routed(it)]
     if routers and not there.identity.is_local:

@@ -186,9 +186,13 @@ async def test_a_namesake_inherits_no_group(office):
     assert (await office.peer("gina"))["group"] == "office"
 
 
-async def test_adding_a_namesake_says_that_the_person_exists(office):
+async def test_adding_a_known_name_fails_but_an_address_can_be_added_again(office):
     await (await office.invite("Carl")).use()
-    assert (await office.ask("person_add", name="Carl"))["existed"]
+    with refused("known_person") as raised:
+        await office.ask("person_add", name="Carl")
+    assert "nefia person add NAME --namesake" in raised.value.hint
+    for existed in (False, True):
+        assert (await office.ask("person_add", name="dora@example.org"))["existed"] == existed
     for _ in range(2):
         assert not (await office.ask("person_add", name="Carla", request_id="once"))["existed"]
     for regrouped in (["Carl"], []):
@@ -202,3 +206,12 @@ async def test_a_search_finds_each_word_in_any_order_and_without_accents(office,
         await office.ask("person_add", name=name)
     found = (await office.ask("person_list", search=search))["people"]
     assert [each["name"] for each in found] == ["Jürgen Müller"]
+
+
+async def test_a_doubt_about_a_leaver_advises_no_device_for_them(office):
+    who = (await office.ask("person_add", name="Anna Berg"))["person"]["id"]
+    await office.ask("person_suspend", who=who)
+    with refused("alike") as raised:
+        await office.tunnel("add", name="a9", public_key=new_key(), owner="Anna Berg phone")
+    assert f"nefia person show {who}" in raised.value.hint
+    assert "--person" not in raised.value.hint

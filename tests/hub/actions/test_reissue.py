@@ -56,7 +56,6 @@ async def test_the_link_ends(office, change):
         case "rotate":
             await office.tunnel("rotate", name="gina", public_key=new_key())
         case "assign":
-            await office.ask("person_add", name="gina")
             for who in ("", "gina"):
                 await office.ask("person_assign", service="wg0", name="gina", who=who, end_key=True)
         case "suspend":
