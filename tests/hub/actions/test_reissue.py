@@ -56,8 +56,9 @@ async def test_the_link_ends(office, change):
         case "rotate":
             await office.tunnel("rotate", name="gina", public_key=new_key())
         case "assign":
-            for who in ("", "gina"):
-                await office.ask("person_assign", service="wg0", name="gina", who=who, end_key=True)
+            await office.ask("person_assign", service="wg0", name="gina", who="", end_key=True)
+            await office.ask("person_add", name="gina")
+            await office.ask("person_assign", service="wg0", name="gina", who="gina", end_key=True)
         case "suspend":
             await office.ask("person_suspend", who="gina")
             await office.ask("person_resume", who="gina")
