@@ -10,6 +10,7 @@ FILES = {
     "async_producer.py": "tests/client/test_async_worker.py",
     "README.md": "tests/manual/test_programs.py",
     "docs/start/python.md": "tests/trials/programs/test_python.py",
+    "docs/guides/django.md": "tests/trials/programs/test_django.py",
     "docs/start/compose.md": "tests/trials/compose/test_life.py",
     "docs/guides/compose.md": "tests/trials/compose/test_life.py",
     "docs/guides/data.md": "tests/trials/data/shop.py",
@@ -40,14 +41,9 @@ FILES = {
 """The module that reads and runs each of these files, or all blocks of a page."""
 
 SECTIONS = {
-    **{
-        ("docs/guides/services.md", heading): "tests/trials/programs/test_django.py"
-        for heading in (
-            "Django behind gunicorn",
-            "Django with SQLite and uploads",
-            "Celery, nginx, Redis and Node.js",
-        )
-    },
+    ("docs/guides/services.md", "A unit"): "tests/manual/test_pages.py",
+    ("docs/guides/services.md", "A database"): "tests/manual/test_pages.py",
+    ("docs/guides/services.md", "A deployment"): "tests/trials/deployments/applications.py",
 }
 """The module that runs the blocks under each of these headings of a page."""
 

@@ -169,6 +169,17 @@ def test_examples_that_are_left_to_other_tests_are_run_there():
         assert any(command.startswith(start) for command in every_command), start
 
 
+@pytest.mark.parametrize(
+    ("heading", "page"),
+    [("A unit", "docs/guides/systemd-units.md"), ("A database", "docs/guides/databases.md")],
+)
+def test_the_first_guide_repeats_only_examples_that_a_trial_runs(heading, page):
+    def lines_of(found):
+        return {line for block in found for line in block.text.splitlines()}
+
+    assert lines_of(section("docs/guides/services.md", heading)) <= lines_of(blocks(page))
+
+
 def test_the_readme_repeats_only_figures_of_the_benchmarks():
     rows = re.findall(r"(?m)^\|[^|]*(\|.*\d m?s \|)$", prose("README.md"))
     assert rows

@@ -1,7 +1,7 @@
 """What jobs commonly do either works under the shipped units, or fails at once.
 
-docs/guides/services.md has the table. Each job runs as a command does: as root, as `shop`, and as
-`mailer`, who is in the group postdrop and declares its home.
+docs/guides/command-services.md has the table. Each job runs as a command does: as root, as `shop`,
+and as `mailer`, who is in the group postdrop and declares its home.
 """
 
 from pathlib import Path

@@ -9,8 +9,9 @@ class CannotConfine(MachineFault, tag="cannot_confine"):
 
     headline = "{service} cannot be confined"
     step = (
-        "enable Landlock (docs/guides/services.md#where-a-command-can-write). To do without, make "
-        "sure that each command declares all its data, and add this code to `ignore_warnings`"
+        "enable Landlock (docs/guides/command-services.md#where-a-command-can-write). To do "
+        "without, make sure that each command declares all its data, and add this code to "
+        "`ignore_warnings`"
     )
     says = (
         "this machine cannot keep {service} from writing data that a failover would leave behind, "

@@ -150,7 +150,7 @@ class ServiceBase:
         _STOP,
         "10s",
         "How long a planned stop may take before the remaining processes are killed. For a "
-        "[worker](../guides/services.md#workers), the default is 10m.",
+        "[worker](../guides/start-and-stop.md#workers), the default is 10m.",
     )
     on_failure: str | None = field(
         default=None,  # The default depends on the other services (`services.reports`).
@@ -160,8 +160,9 @@ class ServiceBase:
             "What happens when the service fails. `retry` restarts it on this node, with backoff. "
             "`yield` makes the leader switch over to another node. `auto` switches over after "
             "three failures in a row, to each node once for each configuration, and then acts like "
-            "`retry`. For a [worker](../guides/services.md#workers) beside a service that is no "
-            "worker, the default is `retry`, unless such a service waits for the worker's start.",
+            "`retry`. For a [worker](../guides/start-and-stop.md#workers) beside a service that is "
+            "no worker, the default is `retry`, unless such a service waits for the worker's "
+            "start.",
         ),
     )
     requires: tuple[str, ...] | None = field(
@@ -170,7 +171,8 @@ class ServiceBase:
         metadata=described(
             Texts(name_of("a service"), MAX_REQUIRED),
             "",
-            "The earlier services that it [waits for](../guides/services.md#start-and-failure) "
+            "The earlier services that it "
+            "[waits for](../guides/start-and-stop.md#start-and-failure) "
             "while they cannot start. `[]` means none. Without the key, these are each hook, "
             "address, tunnel, oneshot unit and command with `migrate` or `before_start`, and each "
             "service with which it shares files or data. If it shares a data directory with one "
@@ -400,8 +402,8 @@ def finishes_jobs_key() -> bool:
     finishes_jobs: bool = setting(
         BOOLEAN,
         False,
-        "The service is a [worker](../guides/services.md#workers): on its stop signal, its main "
-        "process finishes its jobs and exits. A planned stop waits for that while the other "
+        "The service is a [worker](../guides/start-and-stop.md#workers): on its stop signal, its "
+        "main process finishes its jobs and exits. A planned stop waits for that while the other "
         "services go on, unless a failure moves them. Implied for a command that is "
         "`nefia queue work`.",
     )

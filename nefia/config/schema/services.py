@@ -404,8 +404,8 @@ class CommandConfig(ProgramBase):
             ARGUMENTS,
             "",
             "A command that must exit with 0 [once for each pushed version]"
-            "(../guides/services.md#migrations) that changes the service, before that starts. It "
-            "is not repeated for a rollback. Otherwise it is like `before_start`.",
+            "(../guides/command-services.md#migrations) that changes the service, before that "
+            "starts. It is not repeated for a rollback. Otherwise it is like `before_start`.",
         ),
     )
     migrate_timeout: float = setting(
@@ -445,8 +445,8 @@ class CommandConfig(ProgramBase):
     env_file: str | None = setting(
         optional(ENV_FILE, absent=None),
         "",
-        "A file of [`NAME=value` lines](../guides/services.md#environment) with variables for the "
-        "service's commands and checks. `env` wins over it. It counts as one of `files`.",
+        "A file of [`NAME=value` lines](../guides/command-services.md#environment) with variables "
+        "for the service's commands and checks. `env` wins over it. It counts as one of `files`.",
     )
     stop_signal: str = setting(
         Kind(" or ".join(STOP_SIGNALS), _stop_signal),

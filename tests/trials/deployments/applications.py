@@ -13,7 +13,10 @@ from typing import Any
 
 from tests.lab import trusted
 from tests.lab.network import VIRTUAL_IP
+from tests.manual.machines import parse
+from tests.manual.pages import section
 
+[SHOP] = parse(section("docs/guides/services.md", "A deployment")[0].text)["services"]
 DATABASE = "192.0.2.20"
 PORT = 8000
 MISTAKES = (
@@ -59,20 +62,12 @@ class Application(ABC):
 
     @abstractmethod
     def commands(self, live: Path) -> dict[str, Any]:
-        """Return the keys of the service that depend on the language."""
+        """Return the keys of the service that differ from the guide's, which is for Node.js."""
 
     def service(self, live: Path) -> dict[str, Any]:
-        """This follows docs/guides/services.md."""
-        return {
-            "name": "shop",
-            "kind": "command",
-            "directory": str(live),
-            "files": [str(live)],
-            "env_file": f"{live}/env",
-            "user": "www-data",
-            "check_http": f"http://{VIRTUAL_IP}:{PORT}/",
-            "migrate_timeout": "30s",
-        } | self.commands(live)
+        """Return the guide's service, with its files at `live`."""
+        paths = {"directory": str(live), "files": [str(live)], "env_file": f"{live}/env"}
+        return SHOP | paths | {"migrate_timeout": "30s"} | self.commands(live)
 
     def make(self, number: int, mistake: str) -> None:
         """Build the version that follows the last one, and that corrects its mistake."""
@@ -258,8 +253,4 @@ class Express(Application):
     def commands(self, live: Path) -> dict[str, Any]:
         node = shutil.which("node")
         assert node
-        return {
-            "run": ["npm", "start"],
-            "migrate": ["npx", "knex", "migrate:latest"],
-            "env": {"PATH": trusted.search_path(f"{Path(node).parent}:/usr/bin:/bin")},
-        }
+        return {"env": {"PATH": trusted.search_path(f"{Path(node).parent}:/usr/bin:/bin")}}

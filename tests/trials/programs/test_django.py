@@ -1,4 +1,4 @@
-"""Django, and the programs around it, word for word as in the services' guide."""
+"""Django, and the programs around it, word for word as in their guide."""
 
 import pytest
 
@@ -17,10 +17,10 @@ from tests.trials.programs.steps import Deployment, install, set_services
 from tests.waiting import at_leisure
 
 PREPARATION, ENV_FILE, SERVICES, PUSHING, *_ = section(
-    "docs/guides/services.md", "Django behind gunicorn"
+    "docs/guides/django.md", "Django behind gunicorn"
 )
-DATA_KEYS, ACCEPTING = section("docs/guides/services.md", "Django with SQLite and uploads")
-[OTHERS] = section("docs/guides/services.md", "Celery, nginx, Redis and Node.js")
+DATA_KEYS, ACCEPTING = section("docs/guides/django.md", "Django with SQLite and uploads")
+[OTHERS] = section("docs/guides/django.md", "Celery, nginx, Redis and Node.js")
 PROJECT = {
     "/srv/shop/manage.py": """
 from django.core.management import execute_from_command_line
