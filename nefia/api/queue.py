@@ -218,8 +218,8 @@ class OneTask(ReadResult, gc=False):
     """Present in the answer to `queue_get` while the task is claimed with `detaches`, or has a
     handle."""
     retried_as: str | UnsetType = UNSET
-    """Present in the answer to `queue_get` if the task has failed, and a retry has repeated it as
-    the new task with this id."""
+    """Present in the answer to `queue_get` if the task is done but has failed, and a retry has
+    repeated it as the new task with this id."""
 
 
 class Pushed(Struct, gc=False):

@@ -44,7 +44,8 @@ async def test_a_failed_command_is_retried_once_its_cause_is_repaired(fleet):
         failed = await ended(client, await done(client, "command.run", **call))
         assert outcomes(failed) == [("failed", 1, "")]
         (fleet.directory / "patch").write_text("patched\n")
-        retried = await done(client, "command.retry", ids=[failed["commands"][0]["id"]])
+        ids = [failed["commands"][0]["id"]]
+        retried = await done(client, "command.retry", ids=ids, state="failed")
         assert outcomes(await ended(client, retried)) == [("succeeded", 0, "patched\n")]
 
 

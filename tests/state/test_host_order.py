@@ -210,14 +210,6 @@ def test_a_retry_in_bulk_keeps_the_places_of_tasks_that_never_reached_the_host(f
         fleet.run(number)
 
 
-def test_a_retry_in_bulk_skips_a_task_whose_copy_still_waits(fleet):
-    v1 = fleet.dead()
-    copy = fleet.push(key=f"retry-of-{v1}")
-    assert fleet.retry_all() == [v1]
-    fleet.run(copy)
-    assert fleet.claims() == []
-
-
 def test_a_command_that_has_failed_on_the_host_has_run(fleet):
     v1 = fleet.dead()
     fleet.dead(error="exit code 75")

@@ -9,7 +9,7 @@ import json
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Annotated, Any, TypeAlias
+from typing import Annotated, Any, Literal, TypeAlias
 
 import trio
 from attrs import frozen
@@ -51,7 +51,7 @@ from nefia.cli.mcp.reports import (
 )
 from nefia.cli.mcp.tools import DaemonGateway, TaskId
 from nefia.cli.queue.attempts import MAX_OUTPUT_BYTES
-from nefia.cli.queue.failures import copy_of
+from nefia.cli.queue.failures import has_started, retry_of
 from nefia.cli.queue.outcomes import PAUSE_SECONDS_PER_TASK
 from nefia.cli.queue.payload import Payload
 from nefia.cli.session.remote_line import directory_of, require_plain_name
@@ -115,6 +115,13 @@ _Session: TypeAlias = Annotated[
 _Queue: TypeAlias = Annotated[
     str | None,
     Field(description="The queue of those hosts. It is needed only if there are several."),
+]
+_SeenState: TypeAlias = Annotated[
+    Literal["failed", "not_run"],
+    Field(
+        description="The state in which you have seen these commands. One that is in another "
+        "state by now is only reported."
+    ),
 ]
 _Offset: TypeAlias = Annotated[
     int, Field(ge=0, description="Where the page begins: 0, or the last page's `next_offset`.")
@@ -213,28 +220,30 @@ class Commands:
         self,
         context: Context[Any, Any],
         ids: _Ids,
+        state: _SeenState,
         wait_seconds: _WaitSeconds = DEFAULT_WAIT_SECONDS,
     ) -> Report:
+        """A `not_run` command keeps its id, and may have run and failed when the call is repeated.
+
+        So the caller names the state that it has seen, or the repetition would run it again.
+        """
         deadline = trio.current_time() + wait_seconds
         answers = await self._tasks(ids)
-        for finding in map(finding_of, answers):
-            if finding.state not in (State.FAILED, State.NOT_RUN):
-                raise Conflict(
-                    f"the state of command {finding.id} is {finding.state}, not failed or not_run",
-                    hint="leave it out. If a look at its host shows that it is needed again, run "
-                    "it with a new key",
-                )
-        copies = []
         remarks = []
         has_changed = False
         for answer in answers:
-            pushed = await self._change(copy_of(answer.task), has_changed)
-            has_changed |= pushed.changed
-            copies.append(pushed.task)
-            what = "runs again" if pushed.changed else "was retried already"
-            remarks.append(f"{answer.task.id} {what} as {pushed.task.id}.")
-        findings = await self._follow(_hosts_of(copies), deadline, context)
-        return report_of(findings, " ".join(remarks))
+            task = answer.task
+            found = finding_of(answer).state
+            if found != state:
+                remarks.append(f"{task.id} is left alone, since it is {found} and not {state}.")
+                continue
+            again = await self._change(retry_of(task), has_changed)
+            has_changed |= has_started(again)
+            what = "runs again" if has_started(again) else "was retried already"
+            copy = "" if again.task.id == task.id else f" as {again.task.id}"
+            remarks.append(f"{task.id} {what}{copy}.")
+        hosts = _hosts_of([answer.task for answer in answers])
+        return report_of(await self._follow(hosts, deadline, context), " ".join(remarks))
 
     def _chosen(self, queue: str | None) -> str:
         if not queue and len(self._queues) > 1:
@@ -453,9 +462,11 @@ COMMAND_TOOLS = (
         Commands.retry,
         "Run failed commands again",
         "Run commands whose state is `failed` or `not_run` once more on their hosts, after the "
-        "cause is repaired, and report as {run} does.\n\nEach runs under a new id, after all that "
-        "its host has got meanwhile, so make sure that it undoes no later command. Repeating the "
-        "call starts nothing more. If the retry fails too, retry its new id.",
+        "cause is repaired, and report as {run} does.\n\nEach runs after all that its host has got "
+        "meanwhile, so make sure that it undoes no later command. A retry may have a new id. If it "
+        "fails too, retry the id in its report. If you lack the answer, repeat the call with the "
+        "same arguments.\n\nFor a command in any other state, check its host, and use {run} with a "
+        "new key.",
         _ACTS,
     ),
 )

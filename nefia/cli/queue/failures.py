@@ -13,6 +13,7 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from nefia.api import queue as api
+from nefia.api.action import Change
 from nefia.api.values import MAX_PAGE_RECORDS, Duration, Json
 from nefia.base.errors import Conflict, NefiaError
 from nefia.base.text import listed
@@ -163,20 +164,20 @@ def _run_again(setup: Setup, tasks: list[api.Task], in_place: Container[str]) ->
 def _requeue(setup: Setup, task: api.Task, in_place: bool) -> tuple[api.Task, bool]:
     """Return the task that does the work again, and whether it does so because of this call."""
     request_id = f"{setup.request_id}/{task.id}" if setup.request_id else ""
-    if task.state != "done":
-        retry = api.QueueRetry(task.id, in_place)
-        return through_failover(setup, retry, request_id).result.task, True
-    pushed = through_failover(setup, copy_of(task), request_id).result
-    if pushed.task.state in ("dead", "cancelled"):
-        return _requeue(setup, pushed.task, in_place)
-    return pushed.task, pushed.changed
+    answer = through_failover(setup, retry_of(task, in_place), request_id).result
+    if answer.task.state in ("dead", "cancelled"):  # It is the copy of an earlier retry.
+        return _requeue(setup, answer.task, in_place)
+    return answer.task, has_started(answer)
 
 
-def copy_of(task: api.Task) -> api.QueuePush:
-    """Return the push that repeats a finished task as a new task, so that the old result stays.
+def retry_of(task: api.Task, in_place: bool = False) -> Change[api.OneTask | api.Pushed]:
+    """Return the request that runs a failed task again, for the command line and for MCP.
 
-    The key names the old task, so two people who retry it get the same copy.
+    A dead task is requeued. A done task keeps its result, and is repeated as a new task. The key of
+    that copy names the old task, so two people who retry it get the same copy.
     """
+    if task.state != "done":
+        return api.QueueRetry(task.id, in_place)
     return api.QueuePush(
         payload=Json.of(task.payload),
         queue=task.queue,
@@ -186,6 +187,11 @@ def copy_of(task: api.Task) -> api.QueuePush:
         max_attempts=task.max_attempts,
         period=_period_of_copy(task),
     )
+
+
+def has_started(answer: api.OneTask | api.Pushed) -> bool:
+    """Tell whether a `retry_of` has started the task in its answer, and no earlier retry."""
+    return not isinstance(answer, api.Pushed) or answer.changed
 
 
 def _period_of_copy(task: api.Task) -> api.PeriodParams | None:

@@ -20,11 +20,11 @@ from typing import TypeAlias
 from attrs import define, field, frozen
 from sortedcontainers import SortedList
 
-from nefia.api.queue import has_not_begun, key_of_copy
+from nefia.api.queue import has_not_begun
 from nefia.state.commands import NO_HOST, OWN_QUEUE_PREFIX
 from nefia.state.queue import index as stage
 from nefia.state.queue.index import ANY, NUMBER_BITS, TaskIndex, Timer, timer_ms, timer_number
-from nefia.state.records import CANCELLED, DEAD, DONE, LEASED, PENDING, HostOrder, Task, TaskPlace
+from nefia.state.records import CANCELLED, DONE, LEASED, PENDING, HostOrder, Task, TaskPlace
 from nefia.state.tables import NumberedTable, Table
 
 Rank: TypeAlias = tuple[int, int]
@@ -128,8 +128,6 @@ class HostOrders:
             first = self._first(self._lines[name])
             if first.token or bucket.ready:
                 return first.number
-        if task.state is DEAD:  # An agent repeats it as a new task, which may still be waiting.
-            return self._index.by_key.get((task.queue, key_of_copy(task.key, task.id)))
         return None
 
     def place_ms(self, task: Task) -> int:
@@ -246,7 +244,7 @@ class HostOrders:
             self.hosts.put(name, HostOrder(*name, timer_ms(place), task.number))
 
     def _review(self, queue: str, host: str) -> None:
-        """Work out anew whether a line offers its first task, or is held up by it."""
+        """Work out again whether a line offers its first task, or is held up by it."""
         name = queue, host
         line = self._lines.get(name)
         if line is None:

@@ -1036,7 +1036,7 @@ class Queue:
 
     def retried_as(self, task: Task, now: int) -> int | None:
         """See `Machine.retried_as`."""
-        if not has_failed(task):
+        if task.state is not DONE or not has_failed(task):
             return None
         key = key_of_copy(task.key, task.id)
         spent = self.spent.find(task.queue, key, now)

@@ -154,11 +154,12 @@ async def test_the_tools_need_a_named_queue_and_no_read_only(queue, queues, read
 async def test_a_task_of_another_queue_is_out_of_reach(queue, daemon, tool):
     other = Queue(daemon)
     foreign = other.push()
+    own = queue.push()
+    arguments = {"id": foreign} if tool == "output" else {"ids": [own, foreign]}
     if tool == "retry":
         other.exit(1)
-    own = queue.push()
+        arguments["state"] = "failed"
     before = queue.tasks() + other.tasks()
-    arguments = {"id": foreign} if tool == "output" else {"ids": [own, foreign]}
     async with queue.agent() as client:
         assert (await refusal(client, tool, **arguments)).startswith("permission: ")
     assert [it["state"] for it in queue.tasks() + other.tasks()] == [it["state"] for it in before]
@@ -490,26 +491,41 @@ async def test_a_command_that_ends_during_its_cancellation_keeps_its_result(queu
         assert states(await done(client, "command.cancel", ids=[task_id])) == ["failed"]
 
 
+async def retry(client, ids, state="failed"):
+    return await done(client, "command.retry", ids=ids, state=state, wait_seconds=0)
+
+
 @pytest.mark.release
 @pytest.mark.parametrize(
-    "fail",
-    [lambda it: it.exit(1), lambda it: it.fail(f"ssh{NOT_BEGUN}")],
+    ("fail", "state"),
+    [(lambda it: it.exit(1), "failed"), (lambda it: it.fail(f"ssh{NOT_BEGUN}"), "not_run")],
     ids=["failed", "not_run"],
 )
 @pytest.mark.quick
-async def test_a_repeated_retry_runs_the_command_once_more(queue, fail):
+async def test_a_repeated_retry_runs_the_command_once_more(queue, fail, state):
     task_id = queue.push(payload="apt-get upgrade", max_attempts=1)
     fail(queue)
     async with queue.agent() as client:
-        first = await done(client, "command.retry", ids=[task_id], wait_seconds=0)
-        fail(queue)
-        again = await done(client, "command.retry", ids=[task_id], wait_seconds=0)
-        assert (ids_in(again), again["is_finished"]) == (ids_in(first), True)
-        assert len(queue.tasks()) == 2
-        await done(client, "command.retry", ids=ids_in(first), wait_seconds=0)
-    assert [(it["host"], it["payload"]) for it in queue.tasks()] == [
-        ("web-1", "apt-get upgrade")
-    ] * 3
+        first = await retry(client, [task_id], state)
+        assert states(first) == states(await retry(client, [task_id], state)) == ["waiting"]
+        queue.exit(1)
+        again = await retry(client, [task_id], state)
+        assert (ids_in(again), states(again)) == (ids_in(first), ["failed"])
+        assert all(it["finished_at"] for it in queue.tasks())
+        await retry(client, ids_in(first))
+    waiting = [(it["host"], it["payload"]) for it in queue.tasks() if not it["finished_at"]]
+    assert waiting == [("web-1", "apt-get upgrade")]
+
+
+@pytest.mark.parametrize("which", ["ID", "--failed", "--state=dead"])
+async def test_an_agent_and_an_operator_who_both_retry_a_command_run_it_once(queue, which):
+    task_id = queue.push(max_attempts=1)
+    queue.fail(f"ssh{NOT_BEGUN}")
+    async with queue.agent() as client:
+        await retry(client, [task_id], "not_run")
+    words = [task_id] if which == "ID" else [which, f"--queue={queue.name}"]
+    queue.daemon.cli("queue", "retry", *words)
+    assert [it["state"] for it in queue.tasks()] == ["pending"]
 
 
 @pytest.mark.release
@@ -519,7 +535,7 @@ async def test_a_cured_host_is_shown_with_its_newest_retry(queue):
         ids = ids_in(await run(client))
         for output in ("first\n", "second\n"):
             queue.exit(1, output)
-            ids += ids_in(await done(client, "command.retry", ids=ids[-1:], wait_seconds=0))
+            ids += ids_in(await retry(client, ids[-1:]))
         assert states(await look(client, ids[0])) == ["waiting"]
         queue.exit(0)
         both = ids[2], ids[0]
@@ -536,7 +552,7 @@ async def test_a_cancellation_reaches_the_retry(queue):
     task_id = queue.push()
     queue.exit(1)
     async with queue.agent() as client:
-        await done(client, "command.retry", ids=[task_id], wait_seconds=0)
+        await retry(client, [task_id])
         await done(client, "command.cancel", ids=[task_id], wait_seconds=0)
     assert [it["state"] for it in queue.tasks()] == ["done", "cancelled"]
 
@@ -547,12 +563,14 @@ async def test_a_cancellation_reaches_the_retry(queue):
     ids=["succeeded", "unknown", "running"],
 )
 async def test_a_command_that_may_have_succeeded_is_not_retried(queue, happen):
-    ids = [queue.push(), queue.push()]
-    queue.exit(1)
+    task_id = queue.push()
     happen(queue)
     async with queue.agent() as client:
-        assert (await refusal(client, "retry", ids=ids)).startswith("conflict: ")
-    assert len(queue.tasks()) == 2
+        before = await look(client, task_id)
+        assert states(await retry(client, [task_id])) == states(before)
+        refused = await refusal(client, "retry", ids=[task_id], state=states(before)[0])
+    assert refused.startswith("invalid_argument: ")
+    assert all(it.reads_only for it in queue.asked)
 
 
 async def test_an_error_does_not_deny_the_calls_earlier_changes(queue, monkeypatch):
