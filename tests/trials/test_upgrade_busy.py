@@ -1,13 +1,16 @@
-"""A rolling upgrade of a hub in use.
+"""A rolling upgrade of a hub in use, and one of a fleet.
 
-It has open connections, DNS, a policy with expectations, a running job, an alert channel, a
-Reactor rule, keys in the store, and writers that repeat their requests.
+The hub has open connections, DNS, a policy with expectations, a running job, an alert channel, a
+Reactor rule, keys in the store, and writers that repeat their requests. The fleet has commands in
+every state, and a job with timers.
 """
 
 import json
 import shlex
 import sys
 import threading
+import time
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +21,7 @@ from tests.lab.chat import Chat
 from tests.lab.cluster import all_tasks, store_of
 from tests.lab.conversations import lost_among
 from tests.lab.dns import INTRANET, NameServer, needs_dns, seconds_until
+from tests.lab.hosts import TOOLS, needs
 from tests.lab.jobs import JOB
 from tests.lab.machines.namespace import NamespaceMachine
 from tests.lab.moves import Moves
@@ -26,12 +30,13 @@ from tests.lab.office_hub import OfficeHub
 from tests.lab.reactors import write_token
 from tests.lab.services import command
 from tests.lab.site import Site
+from tests.lab.ssh import SSHD_PROGRAM
+from tests.lab.ssh_hosts import SshHosts
 from tests.lab.tunnels import HUB_IN_TUNNEL, IPV4, needs_wireguard
 from tests.releases import RELEASES
 from tests.releases.installed import program_of
-from tests.waiting import until
-
-pytestmark = [needs_wireguard, needs_dns]
+from tests.trials.upgrade_fleet import Commands, log_of, one_after_the_other
+from tests.waiting import LIMIT_SECONDS, at_leisure, until
 
 CLOSED = "192.0.2.199"
 """An address of the server that no rule opens."""
@@ -53,11 +58,16 @@ RULE = {
 }
 
 
-def worker(directory: Path) -> dict:
-    """Each node's worker is of that node's version, as it is after a package's upgrade."""
+def own_nefia(directory: Path) -> Path:
+    """Return a program that is of each node's own version, as after a package's upgrade."""
     nefia = directory / "nefia"
     nefia.write_text(f'#!/bin/sh\n. "{directory}/$NEFIA_NODE_ID.sh"\n')
     nefia.chmod(0o755)
+    return nefia
+
+
+def worker(directory: Path) -> dict:
+    nefia = own_nefia(directory)
     job = ["sh", "-c", "; ".join(JOB.strip().splitlines()), directory]
     return command("worker", nefia, "queue", "work", "--queue=jobs", "--", *job, stop_timeout="10m")
 
@@ -182,6 +192,8 @@ def restart_from_new_snapshots(site: Site) -> None:
         moves.restart(machine)
 
 
+@needs_wireguard
+@needs_dns
 def test_connections_survive_and_each_job_event_and_write_is_handled_once(workdir: Path) -> None:
     with Site(workdir, network=DUAL_STACK) as site:
         for machine in site.machines:
@@ -222,3 +234,165 @@ def test_connections_survive_and_each_job_event_and_write_is_handled_once(workdi
         chat.forget()
         with faults.kill(lost):
             chat.hears(f"{lost.node_id} is down")
+
+
+class FleetUpgrade:
+    """The steps of the scene. The fleet and the job are declared as in the last release's manual.
+
+    The nodes are upgraded in the order `first`, `second`, `last`. The host `away` is down.
+    """
+
+    def __init__(self, site: Site) -> None:
+        self.site = site
+        self.last, self.first, self.second = site.machines
+        for machine in site.machines:
+            install(site, machine, RELEASES[-1])
+        settings = "    ConnectTimeout 10\n    ServerAliveInterval 15\n"
+        fleet = site.add(SshHosts(site.directory / "fleet", site.switch, 4, settings))
+        *self.hosts, self.away = fleet.hosts
+        self.away.switch_off()
+        work = (own_nefia(site.directory), "queue", "work", "--queue")
+        over_ssh = ("fleet", "--concurrency", "8", "--ssh", "--", "ssh", "-F", fleet.config)
+        self.fleet = command("fleet", *work, *over_ssh, accept_local_data=[])
+        self.runs = site.directory / "runs"
+        job = ("/bin/sh", "-c", f'echo "$NEFIA_TASK_KEY" >>{self.runs}')
+        self.with_timers = command("report", *work, "report", "--", *job, accept_local_data=[])
+        self.scheduled = command("report", *job, schedule="* * * * *")
+        site.form(self.fleet, self.with_timers)
+        self.lead_with(self.last)
+        self.commands = Commands(site)
+
+    def lead_with(self, machine: NamespaceMachine) -> None:
+        self.site.settle()
+        self.site.cluster.lead_with(machine)
+        assert self.site.serving() is machine
+
+    def timer_fires(self, machine: NamespaceMachine) -> None:
+        machine.ok("queue", "push", "--queue=report", "--period=1m", "--wait", "{}")
+
+    def declare(self, machine: NamespaceMachine, report: dict) -> None:
+        machine.configure(services=[self.fleet, report])
+        machine.reload()
+
+    def leave_failures(self) -> None:
+        commands = self.commands
+        self.failed = commands.push(self.last, "failed", self.hosts, work="exit 3")
+        self.dead = commands.push(self.last, "dead", [self.away], "--max-attempts=1")
+        self.retrying = commands.push(self.last, "retrying", [self.away], "--max-attempts=9")
+        assert commands.outcomes(self.failed) == {3}
+        assert commands.outcomes(self.dead) == {"dead"}
+
+    def upgrade(self, follower: NamespaceMachine) -> None:
+        self.timer_fires(follower)
+        with faults.stop(follower):
+            install(self.site, follower, None)
+        self.site.settle()
+        self.timer_fires(follower)
+
+    def switch_over(self, name: str, to: NamespaceMachine) -> None:
+        """Below the new feature level, a switchover waits for the commands."""
+        leader = self.site.settle()
+        with ExitStack() as switchover, self.commands.running(to, name, self.hosts) as ids:
+            switchover.enter_context(faults.switchover(leader, to))
+            until(lambda: leader.status()["services"][0].get("awaits_jobs"), "it waits")
+        assert self.site.serving(but=leader) is to
+        assert self.commands.outcomes(ids) == {0}
+
+    def declare_a_schedule_too_early(self) -> None:
+        """The new leader says that it is held up, and goes on with the timers' runs."""
+
+        def is_held_up() -> bool:
+            return "schedule_held_up" in json.dumps(self.first.status())
+
+        self.declare(self.first, self.scheduled)
+        at_leisure(is_held_up, "status names the schedule")
+        self.timer_fires(self.last)
+        self.declare(self.first, self.with_timers)
+        at_leisure(lambda: not is_held_up(), "the schedule has gone")
+
+    def crash_a_new_leader_before_the_old_one(self) -> None:
+        with self.commands.running(self.last, "crashed", self.hosts) as self.unknown:
+            with faults.kill(self.first):
+                self.site.serving(but=self.first)
+            self.lead_with(self.last)
+            assert self.commands.outcomes(self.unknown) == {"unknown"}
+
+    def crash_and_upgrade_the_last_node(self) -> None:
+        """The level rises while a command of each version's worker runs."""
+        commands = self.commands
+        with ExitStack() as lasting:
+            old = lasting.enter_context(commands.running(self.first, "of-old", self.hosts[:1]))
+            with faults.kill(self.last):
+                leader = self.site.serving(but=self.last)
+                new = lasting.enter_context(commands.running(leader, "of-new", self.hosts[1:]))
+                install(self.site, self.last, None)
+            until(lambda: leader.status()["feature_level"] == FEATURES, "the level rises")
+            following = commands.push(self.last, "following", self.hosts[1:])
+            assert commands.outcomes(old) == {"unknown"}
+            assert {commands.task(each)["state"] for each in following} == {"pending"}
+        assert commands.outcomes(new + following) == {0}
+        self.unknown += old
+
+    def move_after_the_upgrade(self) -> None:
+        """The commands now outlast a switchover, which does not wait for them, and a crash."""
+        with self.commands.running(self.site.settle(), "collected", self.hosts) as ids:
+            leader = Moves(self.site).switch_over()
+            with faults.kill(leader):
+                self.site.serving(but=leader)
+        assert self.commands.outcomes(ids) == {0}
+
+    def replace_the_timers(self) -> None:
+        leader = self.site.settle()
+        self.timer_fires(leader)
+        for machine in self.site.machines:
+            self.declare(machine, self.scheduled)
+        by_timers = time.time()
+
+        def runs() -> list[int]:
+            return [int(key.partition("@")[2]) for key in self.runs.read_text().split()]
+
+        at_leisure(lambda: max(runs()) > by_timers, "the schedule has run", 60 + LIMIT_SECONDS)
+        assert runs() == sorted(set(runs()))
+
+    def repair_the_failures(self) -> None:
+        leader = self.site.serving()
+        for release in (RELEASES[-1], None):
+            words = leader.argv_of(release, "queue", "list", "--failed", "-o", "json")
+            listed = json.loads(leader.execute(words).stdout)["tasks"]
+            assert [each["id"] for each in listed] == self.failed + self.dead + self.unknown
+        self.away.boot()
+        [retrying] = self.retrying
+        at_leisure(lambda: leader.ask("queue_retry", id=retrying) or log_of(self.away), "its turn")
+        assert self.commands.outcomes(self.retrying) == {0}
+        for ids in (self.failed, self.dead):
+            payload = json.dumps(self.commands.task(ids[0])["payload"])
+            retried = leader.json(
+                "queue", "retry", "--failed", "--queue=fleet", "--payload", payload
+            )
+            assert (retried["affected"], retried["overtaken"]) == (0, ids)
+        leader.ok("queue", "retry", *self.dead)
+        assert self.commands.outcomes(self.dead) == {0}
+
+
+@needs(*TOOLS, SSHD_PROGRAM, "busybox")
+def test_no_command_of_a_fleet_runs_twice_or_is_lost(site: Site) -> None:
+    scene = FleetUpgrade(site)
+    scene.leave_failures()
+    scene.upgrade(scene.first)
+    scene.switch_over("old-to-new", to=scene.first)
+    scene.switch_over("new-to-old", to=scene.last)
+    scene.upgrade(scene.second)
+    scene.switch_over("new-again", to=scene.first)
+    scene.declare_a_schedule_too_early()
+    scene.crash_a_new_leader_before_the_old_one()
+    scene.crash_and_upgrade_the_last_node()
+    scene.move_after_the_upgrade()
+    scene.repair_the_failures()
+
+    mixed = ("failed", "old-to-new", "new-to-old", "new-again", "crashed")
+    assert log_of(scene.hosts[0]) == one_after_the_other(*mixed, "of-old", "collected")
+    for host in scene.hosts[1:]:
+        assert log_of(host) == one_after_the_other(*mixed, "of-new", "following", "collected")
+    assert log_of(scene.away) == one_after_the_other("retrying", "dead")
+    scene.replace_the_timers()
+    site.cluster.wait_equal()
