@@ -2,7 +2,6 @@
 
 import time
 from datetime import datetime, timedelta
-from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -56,9 +55,14 @@ class NewHub:
 
 
 @pytest.fixture
-def hub(workdir):
-    with Site(workdir, namespaces(), count=1) as site:
-        yield NewHub(site)
+def site(workdir, pytestconfig):
+    with Site(workdir, namespaces(release=pytestconfig.option.release), count=1) as site:
+        yield site
+
+
+@pytest.fixture
+def hub(site):
+    return NewHub(site)
 
 
 def test_a_route_that_a_device_adds_to_its_file_opens_nothing(hub):
@@ -87,28 +91,27 @@ def test_an_exception_closes_what_the_first_rule_has_opened(hub):
         assert not hub.opens(STORAGE), later
 
 
-def test_a_gateway_whose_peers_came_by_their_keys_names_the_missing_rule(workdir):
-    with Site(workdir, namespaces(), count=1) as site:
-        site.add_host(22)
-        tunnel = Tunnel(workdir)
-        laptop = Laptop(tunnel, site.add_host(21), 11)
-        node = site.form(tunnel.service(gateway=True, endpoint=f"vpn.example.org:{PORT}"))
+def test_a_gateway_whose_peers_came_by_their_keys_names_the_missing_rule(site):
+    site.add_host(22)
+    tunnel = Tunnel(site.directory)
+    laptop = Laptop(tunnel, site.add_host(21), 11)
+    node = site.form(tunnel.service(gateway=True, endpoint=f"vpn.example.org:{PORT}"))
 
-        def codes() -> set[str]:
-            return {each["code"] for each in node.status()["remarks"]}
+    def codes() -> set[str]:
+        return {each["code"] for each in node.status()["remarks"]}
 
-        peer = ("--public-key", laptop.keys.public, "--allowed-ips", laptop.address())
-        said = node.cli("tunnel", "add", "laptop", *peer).stderr
-        laptop.connect(OFFICE, endpoint=node.ip)
-        until(lambda: reaches(laptop.host), "the laptop reaches the hub")
-        assert not reaches(laptop.host, OFFICE, seconds=1)
-        assert "nefia tunnel access allow staff NETWORK" in " ".join(said.split())
-        until(lambda: "access_nothing_behind_gateway" in codes(), "status names it")
-        assert node.cli("cluster", "status", "--check").returncode
+    peer = ("--public-key", laptop.keys.public, "--allowed-ips", laptop.address())
+    said = node.cli("tunnel", "add", "laptop", *peer).stderr
+    laptop.connect(OFFICE, endpoint=node.ip)
+    until(lambda: reaches(laptop.host), "the laptop reaches the hub")
+    assert not reaches(laptop.host, OFFICE, seconds=1)
+    assert "nefia tunnel access allow staff NETWORK" in " ".join(said.split())
+    until(lambda: "access_nothing_behind_gateway" in codes(), "status names it")
+    assert node.cli("cluster", "status", "--check").returncode
 
-        node.ok("tunnel", "access", "allow", "staff", OFFICE, "--service", "wg0")
-        until(lambda: reaches(laptop.host, OFFICE), "the rule opens the office")
-        until(lambda: "access_nothing_behind_gateway" not in codes(), "the warning ends")
+    node.ok("tunnel", "access", "allow", "staff", OFFICE, "--service", "wg0")
+    until(lambda: reaches(laptop.host, OFFICE), "the rule opens the office")
+    until(lambda: "access_nothing_behind_gateway" not in codes(), "the warning ends")
 
 
 def test_a_leavers_copy_of_a_file_stays_dead_when_the_laptop_is_handed_on(hub):
@@ -120,23 +123,40 @@ def test_a_leavers_copy_of_a_file_stays_dead_when_the_laptop_is_handed_on(hub):
     assert not hub.opens(OFFICE)
 
 
-def test_a_leaver_loses_the_device_that_was_added_for_them_and_no_other(hub):
-    laptop = hub.add("laptop", "--owner York")
+def test_a_leaver_loses_the_device_that_was_added_with_their_address(hub):
+    hub.run("person add fred@example.com")
+    hub.connect(hub.add("laptop", "--owner fred@example.com"))
+
+    removal = hub.node.cli("person", "remove", "fred@example.com")
+
+    assert not hub.opens(OFFICE)
+    assert removal.returncode == 0
+
+
+def test_a_router_with_a_leavers_surname_connects_again(hub):
     router = hub.add("york-router")
+    hub.run("tunnel disable york-router")
+    hub.run("person add York")
+    hub.run("person remove York")
+
+    hub.run("tunnel enable york-router")
+
+    hub.connect(router)
+
+
+def test_a_leavers_namesake_keeps_their_device(hub):
+    laptop = hub.add("laptop", "--owner York")
     hub.run("person add York --namesake")
     [leaver] = [it["id"] for it in hub.node.call("person_list")["people"] if it["devices"]]
     [namesake] = [it["id"] for it in hub.node.call("person_list")["people"] if not it["devices"]]
     phone = hub.add("phone", f"--person {namesake}")
-    hub.run("tunnel disable york-router")
     hub.connect(laptop)
 
     hub.run(f"person remove {leaver}")
 
     assert not hub.opens(OFFICE)
-    hub.run("tunnel enable york-router")
-    for connected, file in pairwise([laptop, router, phone]):
-        hub.laptop.run("wg-quick", "down", str(connected))
-        hub.connect(file)
+    hub.laptop.run("wg-quick", "down", str(laptop))
+    hub.connect(phone)
 
 
 def test_a_last_day_passes_while_the_hub_is_off(hub):
@@ -187,22 +207,21 @@ def test_a_contractors_second_device_has_her_group_and_not_the_default(hub):
     assert not hub.opens(OFFICE)
 
 
-def test_a_node_that_cannot_close_the_members_ports_is_unfit_and_runs_on(workdir):
-    with Site(workdir, namespaces(), count=1) as site:
-        [node] = site.machines
-        tunnel = Tunnel(workdir)
-        laptop = tunnel.add_laptop(site.add_host(21))
-        laptop.connect(endpoint=node.ip)
-        # No other process may touch a table that has an owner.
-        nft = node.host.start("nft", "--interactive")
-        print("add table inet nefia_access_probe { flags owner; }", file=nft.stdin, flush=True)
-        until(lambda: node.host.run("nft", "list", "tables"), "the table is taken")
-        site.configure(services=[tunnel.service()])
-        site.cluster.form()
+def test_a_node_that_cannot_close_the_members_ports_is_unfit_and_runs_on(site):
+    [node] = site.machines
+    tunnel = Tunnel(site.directory)
+    laptop = tunnel.add_laptop(site.add_host(21))
+    laptop.connect(endpoint=node.ip)
+    # No other process may touch a table that has an owner.
+    nft = node.host.start("nft", "--interactive")
+    print("add table inet nefia_access_probe { flags owner; }", file=nft.stdin, flush=True)
+    until(lambda: node.host.run("nft", "list", "tables"), "the table is taken")
+    site.configure(services=[tunnel.service()])
+    site.cluster.form()
 
-        told = "nftables refuses to close the members' ports"
-        until(lambda: told in node.cli("cluster", "why").stdout, "the node is unfit")
-        until(lambda: reaches(laptop.host), "its tunnel runs all the same")
+    told = "nftables refuses to close the members' ports"
+    until(lambda: told in node.cli("cluster", "why").stdout, "the node is unfit")
+    until(lambda: reaches(laptop.host), "its tunnel runs all the same")
 
-        nft.communicate()
-        until(lambda: told not in node.cli("cluster", "why").stdout, "the node is fit again")
+    nft.communicate()
+    until(lambda: told not in node.cli("cluster", "why").stdout, "the node is fit again")

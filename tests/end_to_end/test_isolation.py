@@ -95,8 +95,9 @@ def device_reached_from(host: Host) -> list[str]:
 
 
 @pytest.fixture
-def office(workdir) -> Iterator[HubWithLinks]:
-    with Site(workdir, namespaces(), count=1, network=DUAL_STACK) as site:
+def office(workdir, pytestconfig) -> Iterator[HubWithLinks]:
+    kind = namespaces(release=pytestconfig.option.release)
+    with Site(workdir, kind, count=1, network=DUAL_STACK) as site:
         yield HubWithLinks(site)
 
 
