@@ -1,7 +1,6 @@
 """`nefia person move`: takes people to a new issuer, with their devices and restrictions."""
 
 from collections.abc import Iterator
-from contextlib import suppress
 from typing import BinaryIO
 
 import click
@@ -91,9 +90,7 @@ def move(
 def _everybody(setup: Setup) -> list[Person]:
     """The deleted people move too, or they could sign in at the new issuer."""
     people = all_pages(setup, PersonList()).result.people
-    with suppress(InvalidArgument):  # A leader of 0.9 or older has no deleted people.
-        people += all_pages(setup, PersonList(state="deleted")).result.people
-    return people
+    return people + all_pages(setup, PersonList(state="deleted")).result.people
 
 
 def _effects(setup: Setup, dry_run: PersonMove) -> Regroupings:

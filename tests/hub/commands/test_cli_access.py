@@ -70,25 +70,23 @@ def test_a_mistake_in_a_file_names_its_line_and_is_not_sent(tmp_path, text, line
     assert not fake.requests
 
 
-OF_0_9 = WG0 | {"default": None, "ungrouped_peers": 0, "groups": []}
+NO_RULES = WG0 | {"default": None, "ungrouped_peers": 0, "groups": []}
 
 
-@pytest.mark.parametrize(("version", "saved_at"), [("", 0), ("5e", 1_000)])
-def test_only_a_leader_that_knows_it_gets_the_time_of_a_file(tmp_path, version, saved_at):
+def test_the_leader_gets_the_time_of_a_file(tmp_path):
     file = tmp_path / "access.yaml"
     file.write_text(RULE)
     os.utime(file, (1_000, 1_000))
-    shown = OF_0_9 | {"version": version}
-    with FakeDaemon(tmp_path, tunnel_access=shown, tunnel_access_apply=Conflict("no")) as fake:
+    with FakeDaemon(tmp_path, tunnel_access_apply=Conflict("no")) as fake:
         run("tunnel", "access", "apply", str(file))
-    assert fake.requests[-1].params.saved_at == saved_at
+    assert fake.requests[-1].params.saved_at == 1_000
 
 
 def test_an_expectation_that_the_daemon_finds_broken_gets_its_line(tmp_path):
     file = tmp_path / "access.yaml"
     file.write_text(RULE + "expectations:\n- {group: staff, does_not_reach: hub}")
     broken = Conflict("this would break it", entry="staff must not reach hub")
-    with FakeDaemon(tmp_path, tunnel_access=OF_0_9, tunnel_access_apply=broken):
+    with FakeDaemon(tmp_path, tunnel_access=NO_RULES, tunnel_access_apply=broken):
         assert "access.yaml:6: this would" in run("tunnel", "access", "apply", str(file)).stderr
 
 
@@ -164,7 +162,7 @@ def test_a_guarded_gain_is_printed_above_the_tables(tmp_path, monkeypatch):
     (tmp_path / "access.yaml").write_text(RULE)
     with FakeDaemon(
         tmp_path,
-        tunnel_access=OF_0_9,
+        tunnel_access=NO_RULES,
         tunnel_access_apply=result | {"effect": effect | {"guarded": GUARDED}},
     ):
         said = run("tunnel", "access", "apply", str(tmp_path / "access.yaml")).stderr
@@ -227,7 +225,7 @@ def test_a_list_that_is_assigned_again_says_that_its_options_come_too_late(tmp_p
 @pytest.mark.parametrize(("options", "exit_code"), [((), 5), (("--yes",), 0)])
 def test_a_file_that_cuts_a_group_off_needs_yes(tmp_path, options, exit_code):
     (tmp_path / "access.yaml").write_text(RULE)
-    applied = losing("groups_cut_off", {"access": OF_0_9, "in_effect": True})
-    with FakeDaemon(tmp_path, tunnel_access=OF_0_9, tunnel_access_apply=applied):
+    applied = losing("groups_cut_off", {"access": NO_RULES, "in_effect": True})
+    with FakeDaemon(tmp_path, tunnel_access=NO_RULES, tunnel_access_apply=applied):
         result = run("tunnel", "access", "apply", str(tmp_path / "access.yaml"), *options)
     assert result.exit_code == exit_code, result.stderr

@@ -146,14 +146,13 @@ def test_a_dry_run_of_access_off_asks_nothing(tmp_path):
     assert [each.params.dry_run for each in daemon.requests] == [True]
 
 
-@pytest.mark.parametrize("version", ["", "3f2a"])
-def test_an_export_says_which_rules_it_is_based_on(tmp_path, version):
-    with FakeDaemon(tmp_path, tunnel_access={"version": version, "policy": {"default": "any"}}):
+def test_an_export_says_which_rules_it_is_based_on(tmp_path):
+    with FakeDaemon(tmp_path, tunnel_access={"version": "3f2a", "policy": {"default": "any"}}):
         text = run("tunnel", "access", "export").stdout
         first, second = (run("tunnel", "access", "export", "-o", "json").stdout for _ in "12")
-    assert ('based_on: "3f2a"' in text) == bool(version)
-    assert json.loads(first).get("based_on", "") == version
-    assert (first != second) == bool(version), "each file has an id of its own"
+    assert 'based_on: "3f2a"' in text
+    assert json.loads(first)["based_on"] == "3f2a"
+    assert first != second, "each file has an id of its own"
 
 
 def test_an_exception_that_stays_is_named(capsys):

@@ -204,8 +204,7 @@ def export(setup: Setup, service: str) -> None:
     """Print the whole policy as YAML, for `nefia tunnel access apply`."""
     rules = setup.call(api.AccessShow(service=service))
     values = document(rules.policy)
-    if rules.version:
-        values = {"based_on": rules.version, "file_id": secrets.token_hex(FILE_ID_BYTES), **values}
+    values = {"based_on": rules.version, "file_id": secrets.token_hex(FILE_ID_BYTES), **values}
     if not show_data(values):
         write_data(to_yaml(values, sys.stdout.encoding))
 
@@ -231,8 +230,6 @@ def apply(setup: Setup, /, file: Path, yes: bool, **options: Any) -> None:
     """
     source = PolicyFile(file)
     request = replace(source.read(), **options)
-    if not setup.call(api.AccessShow(service=request.service)).version:
-        request = replace(request, saved_at=0)  # A leader of 0.9 refuses the parameter.
     try:
         _switch(setup, request, yes=yes)
     except NefiaError as error:
