@@ -24,7 +24,7 @@ const table = document.querySelector("#devices");
 const texts = document.createTreeWalker(table, NodeFilter.SHOW_TEXT);
 const broken = [];
 while (texts.nextNode()) {
-  const words = [...texts.currentNode.data.matchAll(/[A-Za-z]+/g)];
+  const words = [...texts.currentNode.data.matchAll(/[A-Za-z]+|[0-9.]+[/][0-9]+/g)];
   broken.push(...words.filter((it) => isBroken(texts.currentNode, it)).map((it) => it[0]));
 }
 const cells = [...table.querySelectorAll("th, td")];

@@ -60,7 +60,7 @@ async def test_a_persons_history_has_the_gain_from_before_they_were_renamed(web,
 
 @pytest.mark.release
 async def test_a_persons_history_has_nothing_of_a_namesake(web, admin):
-    await employ(web, "Ann Smith", "phone")
+    await web.office.ask("person_add", name="Ann Smith")
     await web.office.ask("person_set", who="Ann Smith", group="finance")
     ann = (await person(web, "Ann"))["id"]
 

@@ -105,14 +105,14 @@ async def polled(browser, page):
 @pytest.mark.parametrize("obstacle", OBSTACLES)
 async def test_no_page_of_a_link_calls_such_a_device_ready(web, admin, obstacle):
     await obstacle(web)
-    why = words.OBSTACLES[obstacle.__name__]
     made = await ask(admin, "/device/reissue?name=pc", "Create link")
-    assert why in made.one(id="obstacle").text
-
     user = web.browser()
     form = await user.open(made.one(id="link").text)
-    assert why in form.one(id="obstacle").text
     assert "ready" not in form.one("h1").text
+
+    why = words.OBSTACLES[obstacle.__name__]
+    assert why in made.one(id="obstacle").text
+    assert why in form.one(id="obstacle").text
 
     page = await user.press(form, "Set up this device")
     assert why in page.one(id="connection").text
