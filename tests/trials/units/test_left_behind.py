@@ -104,6 +104,7 @@ def test_a_switchover_is_called_off_if_the_stop_shows_it(site):
 def test_a_push_names_the_edited_configuration_and_no_generated_file(site):
     first, _ = site.machines
     first.write("var/lib/knot/example.org.zone", ZONE)
+    first.type("sed -i 's/^#    listen:.*/    listen: 127.0.0.1@53/' /etc/knot/knot.conf")
     append(first, "zone:\n  - domain: example.org\n", "etc/knot/knot.conf")
     declare(site, "postfix@-", accept_local_data=["/var/lib/postfix", "/var/spool/postfix"])
     declare(site, "slapd", data=["/var/lib/ldap"])
