@@ -30,7 +30,7 @@ Host *
 
 
 class Fleet:
-    def __init__(self, directory, stack, nodes=1, ssh_config=SSH_CONFIG):
+    def __init__(self, directory, stack, nodes=1, ssh_config=SSH_CONFIG, options=()):
         self.directory = directory
         self.host = stack.enter_context(Host())
         self.host.run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", f"{directory}/key")
@@ -44,7 +44,7 @@ class Fleet:
         self.daemon = self.cluster.wait_leader()
         [page] = [each for each in blocks("docs/start/fleet.md") if "services:" in each.text]
         _, *words = YAML(typ="safe").load(page.text)["services"][0]["run"]
-        words[2:2] = ["--time-limit=15s", "--retry-after=200ms", "--lease=5s"]
+        words[2:2] = ["--time-limit=15s", "--retry-after=200ms", "--lease=5s", *options]
         words[-1] = str(self.config)
         self._words = words
         self.start_worker()

@@ -121,6 +121,14 @@ def test_a_retry_is_not_overtaken_and_status_says_that_it_holds_up_its_host(flee
     assert (fleet.directory / "installed").read_text() == "v1\nv2\nv0\n"
 
 
+def test_unordered_commands_run_at_once_on_one_host(tmp_path):
+    with ExitStack() as stack:
+        fleet = Fleet(tmp_path, stack, options=["--unordered"])
+        waiting = fleet.push("until [ -e go ]; do sleep 0.1; done", host="web-1")
+        fleet.result_of_one_run(*fleet.push("touch go", host="web-1"))
+        assert fleet.result_of_one_run(*waiting)["exit_code"] == 0
+
+
 def test_a_cancellation_stops_the_command_before_the_next_begins(fleet):
     slow_to_stop = (
         "trap 'sleep 1; echo v1 >>stuck; exit' TERM; echo so far; touch ready; sleep 1000"

@@ -104,6 +104,14 @@ def test_a_host_keeps_its_connection_until_that_is_lost(fleet):
     assert output_of(fleet, "echo again", "warm") == "again\n"
 
 
+def test_without_kept_connections_each_command_has_a_login(tmp_path):
+    with ExitStack() as stack:
+        fleet = Fleet(tmp_path, stack, options=["--keep-connections=0"])
+        assert output_of(fleet, CLIENT_PORT, "cold") != output_of(fleet, CLIENT_PORT, "cold")
+        until(lambda: not logins(fleet, "cold"), "the connections have ended")
+        assert not [*fleet.home.glob(".nefia-fleet/*")]
+
+
 def test_a_cancellation_cuts_off_no_other_host(fleet):
     waits = "until [ -e go-on ]; do sleep 0.1; done"
     cancelled, begun = fleet.push("sleep 1000", "first")
