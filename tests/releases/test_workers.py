@@ -23,7 +23,7 @@ AttemptFailed = sys.modules[nefia.Worker.__module__].AttemptFailed
 def do(task, lease):
     if task.payload == 0 and task.attempt == 1:
         raise AttemptFailed("not yet", retry_after=0)
-    return client.task(task.id).payload
+    return client.task(task.id).payload if task.payload == 1 else task.payload
 nefia.Worker(client, sys.argv[2], do).run()
 """
 
