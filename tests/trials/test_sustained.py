@@ -6,8 +6,6 @@ No acknowledged task is lost, no result goes within its minute, and the store is
 import time
 from itertools import cycle, islice
 
-import pytest
-
 import nefia
 from tests.lab import faults
 from tests.lab.cluster import new_cluster
@@ -89,6 +87,5 @@ def test_a_producer_goes_on_through_an_upgrade_and_evictions_begin_after_it(work
         for _ in range(4):
             do_tasks()
         until(lambda: next(client.tasks()).id != first, "the first task is evicted")
-        with pytest.raises(nefia.NotFound, match="no longer kept"):
-            client.wait(first)
+        assert client.wait(first).state == "done", "its success is remembered for ten minutes"
         cluster.wait_equal()
