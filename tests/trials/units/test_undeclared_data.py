@@ -103,6 +103,7 @@ def test_files_that_were_saved_and_closed_before_the_push_count(site):
     conf, drop_in = "/etc/radicale/config", "/etc/systemd/system/radicale.service.d/share.conf"
     radicale = {"name": "radicale", "kind": "systemd", "unit": "radicale", "shared_data": [share]}
     calendar = "curl -fsS -u shop:secret localhost:5232/shop/orders/"
+    first.type(f"chown radicale: {own}")  # Debian's package leaves it to root.
     first.type(f"sed -i 's/^type = remote_user/type = none/' {conf} && systemctl start radicale")
     at_leisure(partial(first.succeeds, f"{calendar} -X MKCALENDAR"), "it has a calendar", pause=1)
     first.type(f"systemctl stop radicale && cp -a {own} /var/nas/")
