@@ -6,6 +6,7 @@ from tests.lab import faults
 from tests.lab.daemon import PATIENT
 from tests.lab.machines.nspawn import NspawnMachine
 from tests.lab.manual_hub import SERVICES, TUNNEL, ManualHub
+from tests.lab.observer import Check
 from tests.lab.procedures import PUSH, YAML, append, edit, follower, join, lead_with, status_of
 from tests.lab.site import Site
 from tests.lab.tunnels import new_pair
@@ -78,6 +79,7 @@ def test_a_push_disturbs_no_other_service(site: Site, hub: ManualHub):
 def test_a_push_repairs_a_broken_service(site: Site, hub: ManualHub, timeouts):
     """Followers push the repair and the removal of a service that no node can start."""
     hub.form(timeouts, SERVICES + SECOND_IP)
+    site.observer.waive(Check.WRONG_DOWNTIME, because="the client does not use the broken service")
 
     def push_last(machine: NspawnMachine, keys: str, *, fails: bool = False) -> None:
         """Push a last service with these keys, or its removal."""

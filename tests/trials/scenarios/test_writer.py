@@ -67,10 +67,9 @@ def test_a_directory_of_another_user_is_mirrored(site: Site, hub: ManualHub):
     catch_up_without_the_socket(site, second, third)
 
     edit(second, SERVICE, "")
-    assert "systemctl disable app.service" in second.type("nefia config check")
-    assert "systemctl disable app.service" in second.type(PUSH)
+    second.type(PUSH)
     at_leisure(lambda: has_notice(third), "the status names the unit without a gate")
-    assert "starts on every node" in third.type("journalctl -u nefia -o cat | grep app.service")
+    assert not third.succeeds("systemctl start app && systemctl is-active app")
     third.type("systemctl disable app")
     at_leisure(lambda: not has_notice(third), "the notice has ended")
 
@@ -97,7 +96,8 @@ def test_a_build_that_the_daemon_cannot_see_is_deployed(site: Site, hub: ManualH
 
 
 def has_notice(machine: NspawnMachine) -> bool:
-    return "systemctl disable" in machine.run("nefia", "cluster", "status", "-o", "json").stdout
+    status = machine.run("nefia", "cluster", "status", "-o", "json").stdout
+    return "systemctl disable app.service" in status
 
 
 def catch_up_without_the_socket(site: Site, pusher: NspawnMachine, machine: NspawnMachine) -> None:
