@@ -135,7 +135,8 @@ def test_a_database_that_claims_to_store_nothing_is_undone(site):
 
 def test_servers_that_are_declared_by_the_manual_have_no_fault(site):
     first, _ = site.machines
-    first.write("etc/nginx/conf.d/proxy.conf", PROXY)
+    for machine in site.machines:
+        machine.write("etc/nginx/conf.d/proxy.conf", PROXY)
     first.type("systemctl start redis-server kea-dhcp4-server")
     follow(first, SYNC)
     set_services(first, f"{with_version(first, PINNED.text)}{OTHERS}  - {ON_SHARE}\n")
