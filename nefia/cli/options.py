@@ -14,7 +14,6 @@ from nefia.api.sockets import MAX_LINE_BYTES
 from nefia.api.values import Duration, Json
 from nefia.base.encodings import TYPOGRAPHIC_QUOTES, NotText, decode_text, invisible_character
 from nefia.base.errors import InvalidArgument, NoLeader, TooLarge
-from nefia.base.text import format_duration, parse_duration
 from nefia.cli.framework import Setup, remember, remember_form
 from nefia.cli.output import next_step
 from nefia.client.admin_client import new_request_id
@@ -31,8 +30,6 @@ def api_duration(
     if value is None:
         return None
     try:
-        if "d" in value:  # A daemon before 0.7 knows no days.
-            return Duration(format_duration(parse_duration(value)))
         return Duration(value)
     except ValueError as error:
         raise click.BadParameter(str(error)) from None

@@ -21,7 +21,7 @@ def test_invite_prints_only_the_link_to_stdout(tmp_path):
         options = "--valid", "2d", "--expires", "never", "--owner", "A", "--mtu", "1300"
         result = run("tunnel", "invite", "anna", *options)
         assert sent(fake) == {
-            "valid": "48h",
+            "valid": "2d",
             "owner": "A",
             "unset": ["expires"],
             "client": {"mtu": 1300},

@@ -32,7 +32,7 @@ def test_it_is_repeated_with_the_same_key_until_there_is_an_answer(tmp_path: Pat
     private_key = read_tunnel_file(file).private_key
     assert public_key_of(private_key) == public_key
     assert private_key not in repr([each.raw for each in fake.requests]) + result.output
-    assert fake.requests[-1].raw["expires"] == "48h"
+    assert fake.requests[-1].raw["expires"] == "2d"
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
     assert "\N{FULL BLOCK}" in result.stdout
 

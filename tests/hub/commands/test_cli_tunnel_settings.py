@@ -30,8 +30,8 @@ def test_a_peers_own_settings_take_the_place_of_the_defaults(tmp_path: Path) -> 
 @pytest.mark.parametrize(
     ("options", "params"),
     [
-        (("--expires", "2d"), {"expires": "48h"}),
-        (("--expires", "1.5d"), {"expires": "36h"}),
+        (("--expires", "2d"), {"expires": "2d"}),
+        (("--expires", "1.5d"), {"expires": "1.5d"}),
         (("--expires", "never", "--unset", "owner"), {"unset": ["expires", "owner"]}),
         (("--group", "never", "--unset", "dns"), {"group": "never", "unset": ["dns"]}),
         (("--full-tunnel",), {"client": {"routes": ["0.0.0.0/0", "::/0"]}}),
@@ -97,7 +97,7 @@ def test_the_list_has_columns_only_for_labels_that_are_used(tmp_path: Path) -> N
     page = LEVEL_4 | {"peers": [PEER | {"group": "staff", "expires_at": "2027-01-01T00:00:00Z"}]}
     with FakeDaemon(tmp_path, tunnel_list=page) as fake:
         lines = run("tunnel", "list", "an", "--expires-within", "1d").stdout.splitlines()
-    assert sent(fake) == {"search": "an", "expires_within": "24h", "limit": 1000}
+    assert sent(fake) == {"search": "an", "expires_within": "1d", "limit": 1000}
     row = dict(zip(*map(str.split, lines), strict=False))
     assert "OWNER" not in row
     assert (row["GROUP"], row["ALLOWED-IPS"]) == ("staff", "10.0.0.2/32")
