@@ -92,7 +92,8 @@ def digests(
     for unit in (each for service in services for each in service.units):
         for key, digest in edits.digests(unit, left_out).items():
             found[key] = _salted(salt, digest.encode())
-    larger = [path for path, most in most_bytes.items() if found[path] and _size(path) > most]
+    sizes = {path: _size(path) for path in most_bytes if found[path]}
+    larger = {path: size for path, size in sizes.items() if size > most_bytes[path]}
     found.update(_whole_digests(larger, salt))
     return dict(_listable(found))
 
@@ -180,12 +181,12 @@ def _size(path: str) -> int:
     return 0
 
 
-def _whole_digests(paths: Iterable[str], salt: bytes) -> Iterator[tuple[str, str]]:
+def _whole_digests(sizes: Mapping[str, int], salt: bytes) -> Iterator[tuple[str, str]]:
     """Read the smallest files first, so that a video leaves room for a bundle of scripts."""
     deadline = time.monotonic() + WHOLE_SECONDS
     room_bytes = MAX_WHOLE_BYTES
-    for path in sorted(paths, key=_size):
-        if _size(path) > room_bytes:
+    for path in sorted(sizes, key=sizes.__getitem__):
+        if sizes[path] > room_bytes:
             return
         digest = blake2b(salt, digest_size=DIGEST_BYTES)
         with suppress(OSError), open(path, "rb") as file:

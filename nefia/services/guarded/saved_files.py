@@ -3,7 +3,6 @@
 mosquitto opens its database only to save it, so no look at its open files would find that.
 """
 
-import math
 import os
 import stat
 from collections import deque
@@ -69,7 +68,10 @@ def is_after_last_change(save: Save, config: SystemdConfig, code: Iterable[str])
         (at for path in settings if os.path.isabs(path) for at in _changes(path)),
         (each.at for directory in declared for each in _saves(directory, frozenset())),
     )
-    return next(times, math.inf) <= save.at and all(at <= save.at for at in times)
+    first = next(times, None)
+    if first is None:
+        return False  # Nothing shows when the unit's present life began.
+    return all(at <= save.at for at in chain([first], times))
 
 
 def _changes(top: str) -> Iterator[float]:
