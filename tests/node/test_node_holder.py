@@ -165,12 +165,16 @@ async def test_a_holder_returns_at_once_from_a_drain(nursery):
     await site.until(lambda: site.running() == ON_HOLDER, 3)
 
 
+async def strike_twice(site, name):
+    node = site.up[site.leader].node
+    strikes = Strikes(2, at_ms=node.machine.time_ms)
+    await node.replica.change(Remember(STRIKES, name, text_of(strikes)))
+
+
 async def with_two_strikes(nursery, *, seconds_ago):
     """After its next failure, n1 would have to prove itself for a minute or more."""
     site = await pinned(nursery, SHOP, PLAIN)
-    node = site.up["n1"].node
-    strikes = Strikes(2, at_ms=node.machine.time_ms)
-    await node.replica.change(Remember(STRIKES, "n1", text_of(strikes)))
+    await strike_twice(site, "n1")
     await trio.sleep(seconds_ago)
     return site
 
@@ -232,4 +236,45 @@ async def test_the_services_return_to_a_holder_whose_configuration_differs(nurse
     await site.until(lambda: has_left(site, "n1"))
     await configure(site, n1={"pool": "old"}, n2={"pool": "new"}, n3={"pool": "new"})
     await site.ask(site.leader, "resume", id="n1")
+    await site.until(lambda: site.running() == ON_HOLDER, 5)
+
+
+@pytest.mark.landing(first=1)
+@pytest.mark.parametrize("accept_loss", [False, True], ids=["a copy", "a loss"])
+async def test_the_services_follow_moved_data_at_once_whatever_the_strikes(nursery, accept_loss):
+    site = await pinned(nursery, SHOP, PLAIN)
+    await strike_twice(site, "n2")
+    await trio.sleep(6)
+    await site.up["n1"].node.placement.records.note_strike("n2", is_suspect=True)
+    await site.ask("n1", "service_stop", name="shop")
+    site.copy("n1", "n2")
+
+    await site.accept("n2", ROWS, accept_loss=accept_loss)
+    await site.until(lambda: site.running() == {"plain": "n2"}, 5)
+    await site.ask("n2", "service_start", name="shop")
+
+    await site.until(lambda: site.running() == {"shop": "n2", "plain": "n2"}, 5)
+    assert site.violations == []
+
+
+@pytest.mark.release
+async def test_the_services_go_to_their_first_holder_at_once_whatever_the_strikes(nursery):
+    site = DataSite(nursery, SHOP, PLAIN)
+    await site.form(*NAMES)
+    await strike_twice(site, "n2")
+    await site.accept("n2", ROWS)
+    await site.until(lambda: site.running() == {"shop": "n2", "plain": "n2"}, 5)
+
+
+@pytest.mark.release
+async def test_a_holder_returns_at_once_from_a_drain_during_which_the_lead_has_moved(nursery):
+    site = await with_two_strikes(nursery, seconds_ago=16)
+    await site.ask("n1", "drain", id="n1", force=True)
+    await site.until(lambda: has_left(site, "n1"))
+    first = site.leader
+    await site.ask(first, "transfer_leader")
+    await site.until(lambda: has_left(site, "n1", first))
+
+    await site.ask(site.leader, "resume", id="n1")
+
     await site.until(lambda: site.running() == ON_HOLDER, 5)

@@ -53,7 +53,9 @@ class Node:
         self.configuration = SimpleNamespace(ids=set(NAMES), voters=NAMES)
         self.replica = SimpleNamespace(until=self._until)
         self.calls = SimpleNamespace(serve=self._serve, ask=self._ask)
-        self.placement_requests = SimpleNamespace(commit_unless=site.commit_unless)
+        self.placement_requests = SimpleNamespace(
+            commit_unless=site.commit_unless, forgive=AsyncMock()
+        )
         self.history = SimpleNamespace(record=site.record)
         self.states = {}
         self.services = SimpleNamespace(status=self._status)

@@ -69,7 +69,6 @@ class Evidence:
                 obstacle=obstacle,
                 offers=offers.get(node_id, ()),
                 strikes=self._records.strikes_of(node_id),
-                has_left_in_order=self._records.has_left_in_order(node_id),
                 is_passed_over=node_id in self._health.placement.passed_over,
                 has_overtaken=node_id in self._records.overtakers,
                 given_up=frozenset(self._health.failed_services(node_id)),

@@ -59,9 +59,6 @@ class Voter:
     # Its past (`records`).
 
     strikes: Strikes = field(factory=Strikes)
-    has_left_in_order: bool = False
-    """True if it served until a planned stop just before this leadership, with no fresh strike then
-    or since. So it is not away for a failure, whatever its earlier strikes."""
     is_passed_over: bool = False
     """True if its priority is ignored until the next failure.
 

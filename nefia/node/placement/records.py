@@ -100,8 +100,6 @@ class PlacementRecords:
         """The voters for which `Voter.has_overtaken` holds."""
         self._term = term
         self._blamed_predecessor = ""
-        self._left_in_order: dict[str, Strikes] = {}
-        """The predecessor, if `Voter.has_left_in_order` held for it, with its strikes then."""
         self._noted: dict[str, Strikes] = {}
         """The strikes that this leader has recorded, or has tried to."""
         self._was_eligible: dict[str, bool] = {}
@@ -151,9 +149,6 @@ class PlacementRecords:
         noted = self._noted.get(node_id, committed)
         return noted if noted.at_ms > committed.at_ms else committed
 
-    def has_left_in_order(self, node_id: str) -> bool:
-        return self._left_in_order.get(node_id) == self.strikes_of(node_id)
-
     @property
     def companions(self) -> frozenset[str]:
         """As in `Picture`. They are not in nefia.yaml, so no member's list of services has them."""
@@ -202,6 +197,17 @@ class PlacementRecords:
             commands += [Remember(PASSED_OVER, each, "") for each in sorted(placement.passed_over)]
         await self.write(*commands)
 
+    async def forgive(self, node_id: str) -> None:
+        """Clear the record of a node that an operator has chosen to run the services."""
+        self._noted.pop(node_id, None)
+        commands = []
+        if node_id in self.health.placement.strikes:
+            commands.append(Remember(STRIKES, node_id, ""))
+        if node_id in self.health.placement.passed_over:
+            commands.append(Remember(PASSED_OVER, node_id, ""))
+        await self.write(*commands)
+        await self.write(*self.health.placement.forgetting_attempts({node_id}))
+
     # When a leadership begins.
 
     async def begin(self) -> None:
@@ -223,17 +229,20 @@ class PlacementRecords:
                 unreleased = placement.served if machine.service_lease.held else ""
                 self._blame_predecessor(nursery, unreleased, called)
                 if not machine.service_lease.held:
-                    self._note_planned_stop(placement.served)
+                    nursery.start_soon(self._note_planned_stop, placement.served)
             if called:
                 nursery.start_soon(self.write, Remember(SERVED, CALLED, ""))
             if placement.served != server:
                 nursery.start_soon(self.write, Remember(SERVED, NODE, server))
 
-    def _note_planned_stop(self, node_id: str) -> None:
+    async def _note_planned_stop(self, node_id: str) -> None:
         """A leader that makes way for a failure stops in order too, but it has a fresh strike."""
         strikes = self.strikes_of(node_id)
-        if max(strikes.suspect_until_ms, strikes.at_ms + FIRST_SUSPICION_MS) <= self._now_ms():
-            self._left_in_order = {node_id: strikes}
+        now_ms = self._now_ms()
+        is_fresh = now_ms < max(strikes.suspect_until_ms, strikes.at_ms + FIRST_SUSPICION_MS)
+        if strikes.counted(now_ms) and not is_fresh:
+            left = evolve(strikes, has_left_in_order=True)
+            await self.write(Remember(STRIKES, node_id, text_of(left)))
 
     def _blame_predecessor(self, nursery: trio.Nursery, unreleased: str, called: str) -> None:
         """Record a strike against the node whose failure has made this node the leader, if any.

@@ -21,7 +21,7 @@ from nefia.node.placement.leader_placement import LeaderPlacement
 from nefia.node.placement.leadership_transfer import RECORD_SECONDS, LeadershipTransfer
 from nefia.node.placement.picture import Move
 from nefia.raft.leader_preference import best_first
-from nefia.state.cluster.placement import BY_PORTAL, DRAINED, PASSED_OVER, STOPPED, STRIKES, YES
+from nefia.state.cluster.placement import BY_PORTAL, DRAINED, PASSED_OVER, STOPPED, YES
 from nefia.state.commands import AdvanceTime, Remember
 
 MOVE_SECONDS = 30.0
@@ -71,7 +71,7 @@ class PlacementRequests:
                 undo.append(Remember(PASSED_OVER, target, YES))
             undo.append(Remember(PASSED_OVER, node_id, ""))
             await self._records.write(Remember(PASSED_OVER, node_id, YES))
-            await self._forgive(target)
+            await self._records.forgive(target)  # Or it would give the lead back at once.
 
         try:
             cause = causes.Requested(reason)
@@ -187,15 +187,9 @@ class PlacementRequests:
         finally:
             job_wait.end(self)
 
-    async def _forgive(self, target: str) -> None:
-        """Clear the target's record, or it would transfer the leadership back at once."""
-        commands = []
-        if target in self._health.placement.strikes:
-            commands.append(Remember(STRIKES, target, ""))
-        if target in self._health.placement.passed_over:
-            commands.append(Remember(PASSED_OVER, target, ""))
-        await self._records.write(*commands)
-        await self._records.write(*self._health.placement.forgetting_attempts({target}))
+    async def forgive(self, node_id: str) -> None:
+        """See `PlacementRecords.forgive`."""
+        await self._records.forgive(node_id)
 
     async def drain(self, node_id: str, reason: str, *, force: bool) -> Changed:
         """Keep the services off a member until `resume`. It leads only if no other node can.

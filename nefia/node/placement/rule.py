@@ -231,7 +231,7 @@ def _wait_for_holder(picture: Picture, voter: Voter) -> float:
         return NEVER
     if holder.health < picture.leader.eligibility.health:
         return NEVER
-    if voter.has_left_in_order or not voter.strikes.counted(picture.now_ms):
+    if voter.strikes.has_left_in_order or not voter.strikes.counted(picture.now_ms):
         return NOW
     if picture.has_yielded and picture.leader.strikes.suspect_until_ms > picture.now_ms:
         return NOW

@@ -373,6 +373,9 @@ class Acceptance:
             yield from noting_leave(self._node.machine.service_lease, record.layout, record.left)
 
         await self._node.placement_requests.commit_unless(require_unchanged, all_commands())
+        if not all(each.is_shared for each in record.places):
+            # The services can run nowhere else now, and must not wait out the node's old strikes.
+            await self._node.placement_requests.forgive(peer)
         for place in record.places:
             await self._node.history.record(DataAccepted(place.path, record.accepts_loss), peer)
         return Recorded()

@@ -70,6 +70,9 @@ class Strikes:
     """The time of the last strike."""
     suspect_until_ms: _Time = 0
     """Other nodes are preferred as leaders until this time."""
+    has_left_in_order: bool = False
+    """True if the node has served until a planned stop, well after its last strike. So it is not
+    away for a failure. The next strike ends that."""
 
     def __attrs_post_init__(self) -> None:
         are_times = all(0 <= ms < 2**63 for ms in (self.at_ms, self.suspect_until_ms))
