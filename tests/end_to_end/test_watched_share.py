@@ -3,6 +3,7 @@
 import pytest
 
 from tests.lab.hosts import needs_hosts
+from tests.lab.machines.namespace import namespaces
 from tests.lab.services import command
 from tests.lab.site import Site
 from tests.waiting import at_leisure
@@ -11,8 +12,8 @@ pytestmark = [pytest.mark.netns, needs_hosts]
 
 
 @pytest.fixture
-def site(workdir):
-    with Site(workdir, count=1) as opened:
+def site(workdir, pytestconfig):
+    with Site(workdir, namespaces(release=pytestconfig.option.release), count=1) as opened:
         yield opened
 
 
