@@ -185,7 +185,8 @@ class ServiceStatus(Struct, kw_only=True, omit_defaults=True):
     """True for a worker that does not run only because a planned stop lets jobs finish."""
     waits_for: str = ""
     """Why a service that is starting is not ready yet, such as an unhealthy container or a failing
-    check, or which container of a running project has yet to recover. That is no error so far."""
+    check. For a running service, why its last check has failed, or which of its containers has yet
+    to recover. That is no error so far."""
     schedule: ScheduleStatus | None = None
     """The last and the next run of a service with a `schedule`. Only `service_list` has it."""
 

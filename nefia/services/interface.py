@@ -328,6 +328,10 @@ class HealthSource:
         """
         return True
 
+    def check_error(self, name: str) -> str:
+        """Return why the last check of a running service has failed, or ""."""
+        return ""
+
     def obstacle(self, config: Supervisable) -> str:
         """Return the reason why the service cannot start here now, or ""."""
         return ""

@@ -731,6 +731,8 @@ class TenureManager(LeaderServices):
                 each.detail = fencing_status.describe(
                     each.kind, kind_of(config).fences, each.detail, FencingSupport(), self._budget
                 )
+            if each.state == "running" and (error := self._health.check_error(each.name)):
+                each.waits_for = f"its check says: {error}"
             if self._turn.waits_for and each.state != "running":
                 each.error = self._turn.waits_for
             if self._guard is not None and each.name in unfenced:

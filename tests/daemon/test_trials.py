@@ -69,8 +69,9 @@ async def test_a_bad_version_undoes_itself_and_harms_no_other_service(behaviour)
         ({}, range(7, 1000), EXIT_REVERTED),
         ({"check_interval": "30s"}, range(1, 1000), EXIT_REVERTED),
         ({}, range(9, 12), 0),
+        ({}, [second for second in range(1000) if second % 6 >= 2], EXIT_REVERTED),
     ],
-    ids=["shortly before the end", "between two checks", "for a moment"],
+    ids=["shortly before the end", "between two checks", "for a moment", "again and again"],
 )
 async def test_a_trial_ends_with_a_check(monkeypatch, keys, failing, exit_code):
     """Version 2 answers with errors in the `failing` seconds after its first check."""

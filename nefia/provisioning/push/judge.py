@@ -18,7 +18,8 @@ STEADY_SECONDS = 10.0
 """How long the changed services must stay ready. A program runs before it has loaded its code."""
 STALLED_SECONDS = 60.0
 """How long in all they may be unready while nothing starts or stops, which has its own timeouts.
-An example is a service whose interface is down, or a container that keeps crashing."""
+Examples are a service whose interface is down, a container that keeps crashing, and a server that
+passes its check only now and then."""
 
 
 @frozen

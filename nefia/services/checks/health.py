@@ -29,6 +29,8 @@ class _Checking:
 
     passed_at: float = -math.inf
     """When the last check that has passed began."""
+    error: str = ""
+    """Why the last check has failed, or ""."""
     is_wanted_now: trio.Event = field(factory=trio.Event)
 
 
@@ -131,6 +133,10 @@ class Health(HealthSource):
         checking.is_wanted_now.set()
         return False
 
+    def check_error(self, name: str) -> str:
+        checking = self._checking.get(name)
+        return checking.error if checking else ""
+
     def obstacle(self, config: Supervisable) -> str:
         return kind_of(config).obstacle(self.addresses)
 
@@ -174,6 +180,7 @@ class Health(HealthSource):
                 await checking.is_wanted_now.wait()
             asked_at = self._clock.now()
             error = await self._ask(config, "check", tenure.environment("leader", config))
+            checking.error = error
             if not error:
                 checking.passed_at = asked_at
                 failed_at.clear()

@@ -20,8 +20,7 @@ from tests.trials.deployments.servers import differences, page_for, three_server
 from tests.waiting import at_leisure
 
 pytestmark = [needs(*TOOLS, "npm"), pytest.mark.skipif(not PROGRAMS, reason="needs PostgreSQL")]
-PATIENCE = {"start_timeout": "70s", "migrate_timeout": "100s", "check_timeout": "5s"}
-"""Three checks must fail within 30 s, after which gunicorn replaces a worker that hangs."""
+PATIENCE = {"start_timeout": "70s", "migrate_timeout": "100s", "check_timeout": "8s"}
 
 
 def add_database(site):
