@@ -165,7 +165,9 @@ def test_a_last_day_passes_while_the_hub_is_off(hub):
         return datetime.fromisoformat(till["expires_at"])
 
     hub.add("till", "--expires 30d")
-    hub.connect(hub.add("laptop", "--owner Gina"))
+    hub.connect(hub.add("laptop"))
+    hub.run("person add Gina")
+    hub.run("person assign Gina laptop --keep-key")
     before = tills_end()
     hub.run(f"person set Gina --expires {OUTAGE_SECONDS}s")
 
