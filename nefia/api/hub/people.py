@@ -90,7 +90,7 @@ class Person(Struct, kw_only=True):
     devices: int
     """How many the person has."""
     former_names: tuple[str, ...] = ()
-    """The names from which an administrator has renamed the person, newest last."""
+    """The names that the person has had, newest last."""
 
 
 class PersonDevice(Struct, kw_only=True):

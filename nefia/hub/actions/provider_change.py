@@ -120,7 +120,7 @@ class ProviderChange:
                     hint="nefia person list -o wide shows both",
                 )
             name = self._gate.provider.known_name(old)
-            command = MovePerson(old, new, name)
+            command = MovePerson(old, new, name, self._gate.provider.keeps_names)
             devices = [
                 (it.service, it.public_key) for who in (old, new) for it in people.devices(who)
             ]

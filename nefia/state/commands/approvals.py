@@ -6,10 +6,13 @@ a deadline. A device can also have a *lifetime*: it expires unless its person's 
 `state.tunnels.approvals` applies the commands.
 """
 
+from typing import Annotated
+
 from nefia.base.errors import InvalidArgument
 from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.state import limits
 from nefia.state.commands.command import Command
+from nefia.state.levels import Since
 from nefia.state.records import DeviceLifetime, Identity
 from nefia.state.tunnels import validation
 from nefia.state.validation import between, lasts, not_empty
@@ -98,12 +101,14 @@ class MovePerson(Command, frozen=True, tag=173):
 
     action = "move_person"
     level = 6
-    may_differ = frozenset({"name"})
+    may_differ = frozenset({"name", "keeps_names"})
 
     old: Identity
     new: Identity
     name: str
     """The person's name, which is used only if the person has no record yet."""
+    keeps_names: Annotated[bool, Since(12)] = False
+    """If False, as below feature level 12, staff may lose the names of one of their identities."""
 
     def check(self) -> None:
         _check_people((self.old, self.new))

@@ -71,6 +71,8 @@ class VouchForPerson(Command, frozen=True, tag=101):
     """The person's present claims, which replace the claims stored with their sign-ins."""
     is_unmapped: Annotated[bool, Since(6)] = False
     """See `Person.is_unmapped`."""
+    keeps_names: Annotated[bool, Since(12)] = False
+    """If False, as below feature level 12, a name that the person loses is forgotten."""
 
     def check(self) -> None:
         self.identity.check()

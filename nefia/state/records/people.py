@@ -40,9 +40,11 @@ class Person(TunnelRecord, frozen=True):
     has_moved: Annotated[bool, Since(6)] = False
     """The person has another identity now. This record stays suspended, and is not listed."""
     former_names: Annotated[tuple[str, ...], Since(11)] = ()
-    """The names before an administrator's changes, newest last. With one, `name` is theirs too."""
+    """The names that the person has had, newest last (`state.tunnels.names`)."""
     is_deleted: Annotated[bool, Since(11)] = False
     """The person is not listed. Unless it is suspended, the record has nothing left of them."""
+    is_unpinned: Annotated[bool, Since(12)] = False
+    """No administrator has chosen `name`, although there are former names."""
 
     def check(self) -> None:
         tunnel_validation.check_person(self.issuer, self.subject, self.name)
@@ -56,6 +58,11 @@ class Person(TunnelRecord, frozen=True):
     @property
     def identity(self) -> Identity:
         return Identity(self.issuer, self.subject)
+
+    @property
+    def is_pinned(self) -> bool:
+        """Whether an administrator has chosen the name, so that the provider does not change it."""
+        return bool(self.former_names) and not self.is_unpinned
 
     @property
     def is_forgotten(self) -> bool:

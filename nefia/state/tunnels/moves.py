@@ -25,6 +25,7 @@ from nefia.state.records import (
     TimeOutcome,
 )
 from nefia.state.tunnels.holders import groups_in_force
+from nefia.state.tunnels.names import renamed
 from nefia.state.tunnels.peers import Tunnels
 from nefia.state.tunnels.people import People
 from nefia.state.tunnels.rule import earlier, is_routed
@@ -41,7 +42,7 @@ def move_person(tunnels: Tunnels, command: MovePerson, now: int) -> Outcome:
         there = Person(there.issuer, there.subject)
     if refusal := _objection(tunnels, old, there):
         return refusal
-    new = merged(old, there)
+    new = merged(old, there) if command.keeps_names else _with_both_limits(old, there)
     with keeping_from_default(tunnels, command.old, command.new):
         tunnels.put_person(new)
         tunnels.put_person(replace(old, is_suspended=True, has_moved=True))
@@ -59,19 +60,17 @@ def _merge_guest(tunnels: Tunnels, command: MovePerson, now: int) -> Outcome:
     guest = replace(guest, name=guest.name or guest.subject)
     there = tunnels.person(command.new)
     there = replace(there, name=there.name or there.subject)
-    names = (*guest.former_names, guest.subject, guest.name, *there.former_names)
-    former_names = tuple([each for each in dict.fromkeys(names) if each != there.name])
-    if len(former_names) > MAX_FORMER_NAMES:
+    both = _with_both_names(guest, there, guest.subject)
+    if len(both.former_names) > MAX_FORMER_NAMES:
         return Denial("often_renamed")
     if refusal := _objection_to_merge(tunnels, guest, there, now) or _objection(
         tunnels, guest, there
     ):
         return refusal
     new = replace(
-        merged(guest, there),
+        both,
         # Somebody who has the guest's group by their claims goes on following the claims.
         group=there.group if there.claimed_group else there.group or guest.group,
-        former_names=former_names,
         is_deleted=there.is_deleted and there.is_suspended,
     )
     tunnels.put_person(new)
@@ -131,6 +130,22 @@ def _objection(tunnels: Tunnels, old: Person, there: Person) -> Refusal | None:
 
 
 def merged(old: Person, there: Person) -> Person:
+    """Return one person for two records, where no refusal would have a remedy.
+
+    Only if they have had too many names between them, the oldest go.
+    """
+    both = _with_both_names(old, there)
+    return replace(both, former_names=both.former_names[-MAX_FORMER_NAMES:])
+
+
+def _with_both_names(old: Person, there: Person, *more_names: str) -> Person:
+    named = there if there.name else old
+    both = replace(_with_both_limits(old, there), former_names=named.former_names)
+    other_names = (*old.former_names, *more_names, old.name)
+    return renamed(both, named.name, pins=named.is_pinned, other_names=other_names)
+
+
+def _with_both_limits(old: Person, there: Person) -> Person:
     """Keep the stricter of each restriction, and the new provider's verdict if there is one."""
     has_new_verdict = there.is_refused or there.claimed_group is not None
     vouched = there if has_new_verdict else old

@@ -25,7 +25,7 @@ from nefia.state.records import (
     TimeOutcome,
     TunnelPeer,
 )
-from nefia.state.tunnels import rule
+from nefia.state.tunnels import names, rule
 from nefia.state.tunnels.group_sources import own_group, without_own_group
 from nefia.state.tunnels.peers import Tunnels
 from nefia.state.tunnels.validation import MAX_ALL_KEYS, MAX_DEVICES
@@ -167,10 +167,14 @@ class People:
 
 
 def vouched(old: Person, command: VouchForPerson) -> Person:
-    name = old.name if old.former_names else command.name
+    new = old
+    if command.keeps_names:
+        new = names.renamed_by_provider(old, command.name)
+    elif not old.former_names:
+        new = replace(old, name=command.name)
     if command.group is None:
-        return replace(old, name=name, is_refused=True)
-    admitted = replace(old, name=name, is_refused=False)
+        return replace(new, is_refused=True)
+    admitted = replace(new, is_refused=False)
     return replace(admitted, claimed_group=command.group, is_unmapped=command.is_unmapped)
 
 
@@ -180,8 +184,7 @@ def changed(old: Person, command: ChangePerson, now: int) -> Person:
         old = Person(old.issuer, old.subject)
     new = replace(old, name=old.name or command.name)
     if command.new_name not in ("", new.name):
-        former_names = (*new.former_names, new.name)
-        new = replace(new, name=command.new_name, former_names=former_names)
+        new = names.renamed(new, command.new_name, pins=True)
     if "group" in command.unset:
         new = replace(new, group="")
     elif command.group:

@@ -8,7 +8,8 @@ from nefia.base.errors import Conflict, InvalidArgument, NotFound
 from nefia.hub.peers.lost_keys import is_ended_key
 from nefia.state.commands import ChangeTogether, GiveDevice
 from nefia.state.records import Identity
-from tests.hub.actions.office import new_key, refused, restrict, states
+from nefia.state.tunnels.names import MAX_CLAIMED_NAMES
+from tests.hub.actions.office import ISSUER, new_key, refused, restrict, states
 from tests.hub.actions.restoring import access, without_kernel  # noqa: F401
 
 pytestmark = pytest.mark.slow
@@ -469,7 +470,23 @@ async def merged(office):
     return await office.ask("person_merge", who="Tom", into="Thomas")
 
 
-@pytest.mark.parametrize("way", [renamed_at_provider, renamed_twice, merged])
+async def renamed_by_provider(office):
+    await office.sign_in("t-1", name="Tom")
+    await office.sign_in("t-1", name="Thomas")
+    return await office.ask("person_show", who="Thomas")
+
+
+async def moved(office):
+    await office.sign_in("t-1", name="Tom")
+    await office.sign_in("t-2", name="Thomas")
+    move = {"issuer": ISSUER, "subject": "t-1", "new_issuer": ISSUER, "new_subject": "t-2"}
+    await office.ask("person_move", **move, accept=["separate_person"])
+    return await office.ask("person_show", who="Thomas")
+
+
+@pytest.mark.parametrize(
+    "way", [renamed_at_provider, renamed_twice, merged, renamed_by_provider, moved]
+)
 @pytest.mark.parametrize("fate", [(), ("remove",), ("remove", "delete")])
 async def test_a_former_name_never_means_the_namesake(office, way, fate):
     former = (await way(office))["person"]["id"]
@@ -501,6 +518,28 @@ async def test_a_former_name_never_means_the_namesake(office, way, fate):
 
     assert office.tunnels.digest() == before
     assert (await office.ask("person_suspend", who=hire))["person"]["state"] == "suspended"
+
+
+async def test_the_provider_changes_a_name_until_an_administrator_has_chosen_one(office):
+    await office.sign_in("t-1", name="Tom")
+    await office.ask("person_merge", who="Ivy", into="Tom")
+    for name in ("Thomas", "Tom", "Tommy"):
+        await office.sign_in("t-1", name=name)
+    assert (await person(office, "Tommy"))["former_names"] == ["Ivy", "Thomas", "Tom"]
+
+    await office.ask("person_rename", who="Tommy", name="Tom Roe")
+    await office.sign_in("t-1", name="T.")
+    assert (await person(office, "t-1"))["name"] == "Tom Roe"
+
+
+async def test_staff_cannot_push_a_former_name_out_nor_prevent_their_renaming(office):
+    for number in range(3 * MAX_CLAIMED_NAMES):
+        await office.sign_in("t-1", name=f"Tom {number}")
+
+    renamed = await office.ask("person_rename", who="t-1", name="Thomas")
+
+    kept = [f"Tom {number}" for number in range(MAX_CLAIMED_NAMES + 1)]
+    assert renamed["person"]["former_names"] == kept
 
 
 async def test_a_link_for_one_of_two_guests_of_a_name_needs_the_id(office):

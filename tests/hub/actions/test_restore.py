@@ -172,6 +172,17 @@ async def test_a_person_who_is_suspended_here_stays_so_after_a_fill(office: Offi
     assert (await office.peer("eve"))["state"] == "disabled"
 
 
+async def test_a_fill_keeps_the_names_that_a_person_has_had_in_either_cluster(office: Office):
+    saved = Person("local", "Eve", "Eve Roe", former_names=("Evi",))
+    peer = TunnelPeer("wg0", "eve", new_key(), ("10.77.0.10/32",))
+    await office.ask("person_add", name="Eve")
+
+    await restore(office, of_another_cluster(office, peer, saved), "fill")
+
+    eve = (await office.ask("person_show", who="Eve"))["person"]
+    assert (eve["name"], eve["former_names"]) == ("Eve", ["Evi", "Eve Roe"])
+
+
 async def test_a_fill_gives_no_device_more_than_it_had(office: Office) -> None:
     """The new hub has the wide rule of nefia setup, and knows Eve and Max without their limits."""
     laptops = {"Eve": new_key(), "Max": new_key()}
