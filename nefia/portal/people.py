@@ -34,14 +34,8 @@ async def add(visit: Visit) -> Response:
         if visit.submitted:
             asked = api.PortalAddPerson(visit.secret, _name(visit), bool(visit.form["namesake"]))
             added = await visit.change(asked)
-            if added.existed:
-                devices = listed([each.name for each in added.devices]) or "none"
-                raise words.Invalid(
-                    "namesake",
-                    f"{added.person.name} exists already, so nobody was added. Their devices: "
-                    f"{devices}.",
-                )
-            return _done(visit, added, "was added")
+            done = "exists already, so nobody was added" if added.existed else "was added"
+            return _done(visit, added, done)
     return visit.page("add_person", wrong=wrong)
 
 

@@ -95,9 +95,9 @@ PEOPLE_MUTANTS = (
     ),
     _of_lists(
         "a former name is free",
-        "nefia/hub/people/namesakes.py",
-        "person.name, *person.former_names}",
+        "nefia/state/records/people.py",
+        "self.name, *self.former_names}",
         "tests/portal/test_renaming_people.py::test_a_leaver_stays_refused_under_each_name",
-        "person.name}",
+        "self.name}",
     ),
 )

@@ -153,6 +153,14 @@ async def test_add_person_refuses_another_case_and_asks_about_another_order(web)
     assert "was added" in (await admin.press(question, "Add person", namesake="yes")).text
 
 
+async def test_add_person_leads_to_the_person_who_has_that_address(web):
+    admin = await web.admin()
+    await add_person(admin, "ann@example.org")
+    again = await add_person(admin, "ann@example.org")
+    assert "ann@example.org exists already, so nobody was added" in again.text
+    assert await names(web) == ["ann@example.org", "desk"]
+
+
 async def test_a_single_invitation_asks_too(web):
     admin = await web.admin()
     await invite_list(admin, GOOGLE)

@@ -28,7 +28,7 @@ from nefia.hub.hubs import Hubs, hub_of
 from nefia.hub.peers import claims, peer_settings
 from nefia.hub.peers.free_addresses import room_of
 from nefia.hub.people import comparison, holder, namesakes, obstacles
-from nefia.hub.people.listing import Roster, known_people
+from nefia.hub.people.listing import Roster, known_people, people_called
 from nefia.state.commands import AddGrant, Command, RevokeGrants, Step
 from nefia.state.limits import DAY_MS
 from nefia.state.records import Denial, Grant, GrantKind, Identity, Outcome, Person, SweepOutcome
@@ -311,7 +311,8 @@ class GrantActions:
         now = self._hubs.now()
         if same and same.id == who and same.identity.is_local:
             return same.subject
-        if len(called := [each for each in known.called(who) if each.identity.is_local]) > 1:
+        called = [each for each in await people_called(self._hubs, who) if each.identity.is_local]
+        if len(called) > 1:
             raise namesakes.is_shared(who, called, now)
         guests = [each for each in alike if each.identity.is_local]
         if leavers := [each for each in guests if rule.standing(each, now) != "active"]:

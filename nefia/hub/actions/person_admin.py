@@ -200,7 +200,7 @@ class PersonAdmin:
             raise namesakes.is_known(name, known, roster.now)
         # Two humans may share a name, and a script would go on to give the first one a new group.
         is_by_name = identity.is_local and not namesakes.is_address(name)
-        if known and is_by_name and isinstance(request, api.PersonAdd) and not attempt.is_repeat:
+        if known and is_by_name and not attempt.is_repeat:
             raise namesakes.is_known(name, known, roster.now)
         if identity.is_local and not known:
             await self._require_own_name(name, identity, is_namesake=request.is_namesake)

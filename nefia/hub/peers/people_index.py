@@ -102,14 +102,10 @@ class PeopleIndex:
         return _grouped(self.everybody, lambda person: person.id)
 
     @cached_property
-    def by_name(self) -> dict[str, list[Person]]:
-        return _grouped(self.everybody, lambda person: person.name)
-
-    @cached_property
-    def by_former_name(self) -> dict[str, list[Person]]:
+    def by_any_name(self) -> dict[str, list[Person]]:
         groups: defaultdict[str, list[Person]] = defaultdict(list)
         for person in self.everybody:
-            for name in person.former_names:
+            for name in person.all_names:
                 groups[name].append(person)
         return dict(groups)
 

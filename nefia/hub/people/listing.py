@@ -51,18 +51,20 @@ class Roster:
         An id comes first, since people choose their names. A name means nobody if somebody else has
         or had it too, even a deleted person. Otherwise a leaver's script would hit the newcomer.
         """
-        index = self.index
-        if identified := index.by_id.get(who):
+        if identified := self.index.by_id.get(who):
             return identified[0]
-        name = composed(who)
-        found: set[Person] = {*index.by_name.get(name, ()), *index.by_subject.get(who, ())}
-        if not found:
+        found = self.called(who)
+        if not any(each.name == composed(who) or each.subject == who for each in found):
             hint = "nefia person list has the names and ids; nefia person add adds somebody new"
             raise NotFound(f"there is no person {who}", hint=hint, reason="no_such_person")
-        found.update(index.by_former_name.get(name, ()))
         if len(found) > 1:
             raise namesakes.is_shared(who, found, self.now)
         return found.pop()
+
+    def called(self, name: str) -> set[Person]:
+        """Return everybody who has or had exactly this name, or has it as their subject."""
+        people = self.index.by_any_name
+        return {*people.get(name, ()), *people.get(composed(name), ())}
 
     def new_guest(self, subject: str, name: str = "") -> Person:
         """Return a guest who shares nothing with a known person, even if they share the name."""
@@ -160,12 +162,17 @@ def _standing(person: Person, devices: int, now: int) -> api.Standing:
 
 
 def _searched(person: Person) -> tuple[str, ...]:
-    return person.name, person.subject, person.id, *person.former_names
+    return person.id, *person.all_names
 
 
 async def known_people(hubs: Hubs, but: Identity | None = None) -> KnownPeople:
     roster = Roster.of(hubs)
     return await hubs.in_thread(lambda: roster.known_people(but={but}))
+
+
+async def people_called(hubs: Hubs, name: str) -> set[Person]:
+    roster = Roster.of(hubs)
+    return await hubs.in_thread(lambda: roster.called(name))
 
 
 async def find_person(hubs: Hubs, who: str) -> Person:

@@ -53,7 +53,7 @@ class KnownPeople:
     def add(self, person: Person) -> None:
         """Let the later rows of a list find the person of an earlier row."""
         self._by_id[person.id] = person
-        forms = _forms(*_texts_of(person))
+        forms = _forms(*person.all_names)
         for likeness in {it for text in forms for it in _likenesses_offered(text)}:
             self._by_likeness[likeness].append(person)
 
@@ -77,16 +77,12 @@ class KnownPeople:
         same = exact or [each for each in alike if _spelling(subject) in self._spellings(each)]
         return Match(same[0], []) if same else Match(None, alike)
 
-    def called(self, name: str) -> list[Person]:
-        """Return everybody who has or had exactly this name or subject."""
-        return [it for it in self._by_likeness.get(_words(name), ()) if name in _texts_of(it)]
-
     def _is_active(self, person: Person) -> bool:
         return rule.standing(person, self._now) == "active"
 
     def _spellings(self, person: Person) -> set[str]:
         if not self._is_active(person):
-            return set(map(_spelling, _texts_of(person)))
+            return set(map(_spelling, person.all_names))
         if not person.identity.is_local:
             return set()
         if person.former_names:
@@ -96,10 +92,6 @@ class KnownPeople:
 
 def is_address(text: str) -> bool:
     return _ADDRESS.fullmatch(text) is not None
-
-
-def _texts_of(person: Person) -> set[str]:
-    return {person.subject, person.name, *person.former_names}
 
 
 @lru_cache(maxsize=1024)

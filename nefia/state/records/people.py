@@ -60,6 +60,11 @@ class Person(TunnelRecord, frozen=True):
         return Identity(self.issuer, self.subject)
 
     @property
+    def all_names(self) -> set[str]:
+        """The subject, and each name that the person has or had."""
+        return {self.subject, self.name, *self.former_names}
+
+    @property
     def is_pinned(self) -> bool:
         """Whether an administrator has chosen the name, so that the provider does not change it."""
         return bool(self.former_names) and not self.is_unpinned

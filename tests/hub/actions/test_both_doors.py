@@ -1,11 +1,13 @@
 """The portal's actions on people and invitations do what the operator's do, with fewer rights."""
 
+from functools import partial
+
 import pytest
 from msgspec.structs import fields
 
 from nefia.api.action import declarations
 from nefia.state.commands import AddTunnelPeerV4
-from tests.hub.actions.office import new_key
+from tests.hub.actions.office import new_key, refused
 
 TWINS = {
     "portal_people": ("person_list", "search state limit cursor"),
@@ -62,6 +64,17 @@ async def test_both_doors_give_the_same_answers_about_a_person(office):
         return await office.ask(TWINS[f"portal_{action}"][0], **params)
 
     assert await life(ada, "Zoe") == await life(operator, "Yan")
+
+
+async def test_both_doors_refuse_a_known_name_and_find_a_known_address(office):
+    ada = await office.admin()
+    for name in ("Zoe", "yan@example.org"):
+        await office.ask("person_add", name=name)
+
+    for add in (partial(office.ask, "person_add"), partial(ada, "add_person")):
+        with refused("known_person"):
+            await add(name="Zoe")
+        assert (await add(name="yan@example.org"))["existed"]
 
 
 async def test_the_portal_learns_no_name_of_another_tunnels_peer(office):
