@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from nefia.api.queue import NOT_BEGUN
+from nefia.api.queue import NOT_BEGUN, is_lease_expiry
 from nefia.state import commands as c
 from nefia.state.records import OvertakenOutcome, Refusal
 from nefia.state.restore import steps
@@ -18,8 +18,8 @@ LEASE_MS = 30_000
 
 
 class Fleet:
-    def __init__(self):
-        self.driver = at_level(12)
+    def __init__(self, level=12):
+        self.driver = at_level(level)
 
     @property
     def orders(self):
@@ -310,6 +310,119 @@ def test_the_orders_records_fit_into_what_the_tasks_count():
     finally:
         tracemalloc.stop()
     assert 1.5 * taken <= fleet.driver.machine.budget.used_bytes
+
+
+# What 0.10.0 has left.
+
+
+class OldFleet(Fleet):
+    def __init__(self):
+        super().__init__(level=11)
+
+    def attempt(self, host="web-1", **fields):
+        number = self.push(host, **fields)
+        assert self.driver.claim().number == number
+        return number
+
+    def upgrade(self):
+        """The nodes restart from their snapshots, and then the level rises."""
+        self.driver.machine = self.driver.restored()
+        at_level(12, self.driver)
+
+
+@pytest.fixture
+def old():
+    return OldFleet()
+
+
+def succeeds(fleet, number):
+    fleet.ack(number)
+
+
+def dies_on_the_host(fleet, number):
+    fleet.fail(number, "exit code 75")
+
+
+def is_cancelled_on_the_host(fleet, number):
+    fleet.driver.task(c.CancelTask(str(number)))
+
+
+ENDS = [succeeds, dies_on_the_host, is_cancelled_on_the_host]
+
+
+@pytest.mark.parametrize("end", ENDS)
+def test_a_retry_in_bulk_skips_what_was_overtaken_before_the_upgrade(old, end):
+    old.fail(v1 := old.attempt(max_attempts=1))
+    old.fail(elsewhere := old.attempt("web-2", max_attempts=1))
+    end(old, old.attempt(max_attempts=1))
+    old.fail(old.attempt(max_attempts=1))
+    old.upgrade()
+    old.driver.do(c.RemoveMatchingTasks("done"))
+
+    assert old.retry_all() == [v1]
+    assert old.task(elsewhere).state == "pending"
+
+
+def test_a_failure_that_is_done_is_overtaken_after_the_upgrade(old):
+    old.ack(v1 := old.attempt(), b'{"exit_code":1}')
+    old.ack(v2 := old.attempt())
+    old.upgrade()
+    assert old.orders.overtaken_by(old.task(v1)) == v2
+
+
+@pytest.mark.parametrize("end", ENDS)
+@pytest.mark.parametrize("ends_first", [True, False])
+def test_an_overtaken_task_that_waits_at_the_upgrade_runs_only_by_its_id(old, end, ends_first):
+    old.fail(v1 := old.attempt())
+    v2 = old.attempt(max_attempts=1)
+    if ends_first:
+        end(old, v2)
+    old.upgrade()
+    if not ends_first:
+        end(old, v2)
+    v3 = old.push()
+    old.wait(5000)
+
+    old.run(v3)
+    assert old.task(v1).state == "dead"
+    assert f"task {v2} has run" in old.task(v1).error
+    assert v1 in old.retry_all()
+    old.driver.task(c.RetryTask(str(v1)))
+    old.run(v1)
+
+
+def test_an_overtaken_task_whose_worker_has_died_may_still_have_succeeded(old):
+    v1 = old.attempt()
+    old.ack(old.attempt())
+    old.wait(LEASE_MS)
+    old.upgrade()
+    assert old.claims() == []
+    assert old.task(v1).state == "dead"
+    assert is_lease_expiry(old.task(v1).error)
+
+
+def test_commands_that_never_reached_their_host_run_in_order_after_the_upgrade(old):
+    old.fail(v1 := old.attempt())
+    old.fail(v2 := old.attempt(max_attempts=1))
+    old.fail(v3 := old.attempt())
+    old.driver.task(c.CancelTask(str(old.push())))
+    old.upgrade()
+    old.wait(5000)
+    assert old.retry_all() == []
+    for number in (v1, v2, v3):
+        old.run(number)
+
+
+def test_a_worker_without_an_order_repeats_its_tasks_after_the_upgrade(old):
+    old.fail(dead := old.attempt(max_attempts=1))
+    old.fail(waiting := old.attempt())
+    old.ack(old.attempt())
+    old.upgrade()
+    old.wait(5000)
+    assert old.driver.claim().number == waiting
+    at_level(12, old.driver)  # A later change of the members begins no order.
+    assert old.retry_all() == []
+    assert old.task(dead).state == "pending"
 
 
 # Random schedules.

@@ -416,6 +416,11 @@ class TaskIndex:
         """Return the bucket of `queue` and `host`, either of which may be ANY. Do not change it."""
         return self._buckets.get((queue, host), _EMPTY)
 
+    def hosts(self) -> list[tuple[str, str]]:
+        """Return the queue and host of all tasks that have a host, sorted."""
+        names = self._buckets
+        return sorted(it for it in names if it[0] != ANY and it[1] not in (ANY, NO_HOST))
+
     def numbers_after(
         self, number: int, queue: str, state: TaskState | None, host: str
     ) -> Iterator[int]:
@@ -571,6 +576,14 @@ class NumberSet:
 
     def __iter__(self) -> Iterator[int]:
         return self.above(-1)
+
+    def __reversed__(self) -> Iterator[int]:
+        for block in reversed(self._order):
+            bits = self._blocks[block]
+            while bits:
+                position = bits.bit_length() - 1
+                yield (block << BLOCK_SHIFT) + position
+                bits ^= BITS[position]
 
     def blocks(self) -> Iterable[tuple[int, int]]:
         """Return each block with its bits, in the form that `add` takes."""

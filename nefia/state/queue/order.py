@@ -9,12 +9,17 @@ A task's *place* is the time at which it first became due, and then its number. 
 through failed attempts and through a retry in bulk. A retry by id puts a finished task at the end.
 A finished task is *overtaken* once a task with a later place has run, or may have run.
 
+The tasks of 0.10.0 ran in any order, and do not say whether their worker used `--ssh`. So when the
+feature level rises, each host counts as ordered until its next claim tells, and its tasks show
+which has run last. One that still waits for a retry may be overtaken already, and is then given up.
+
 The lines are kept for all queues, since the first `ClaimInOrder` could not build them in bounded
 time. Other claims ignore them. Only `hosts` and `places` are replicated. They count nothing against
 the state's limit, because they fit into what a host's index and an unsuccessful task count.
 """
 
 from collections.abc import Iterable, Sequence
+from itertools import islice
 from typing import TypeAlias
 
 from attrs import define, field, frozen
@@ -29,6 +34,9 @@ from nefia.state.tables import NumberedTable, Table
 
 Rank: TypeAlias = tuple[int, int]
 """A task's negated priority and its number. The smallest rank is claimed first."""
+
+MAX_READ_FAILURES = 64
+"""When a host's order begins, so many of its newest dead tasks are read, and as many cancelled."""
 
 
 @frozen
@@ -87,7 +95,10 @@ class HostOrders:
         return (line.offered,) if line and line.offered else ()
 
     def is_ordered(self, task: Task) -> bool:
-        """Tell whether the last claim for the task's queue and host was a `ClaimInOrder`."""
+        """Tell whether the last claim for the task's queue and host was a `ClaimInOrder`.
+
+        A claim from below feature level 12 counts as one (see `begin`).
+        """
         return (task.queue, task.host) in self.hosts.records
 
     def is_held_up(self, queue: str, host: str) -> bool:
@@ -130,6 +141,32 @@ class HostOrders:
                 return first.number
         return None
 
+    def too_late_after(self, task: Task) -> int | None:
+        """Return the number of a later task that the next attempt of this waiting task could undo.
+
+        That happens only if the two were claimed without an order.
+        """
+        if not task.attempt or not _has_line(task):
+            return None
+        order = self.hosts.records.get((task.queue, task.host)) or self._derived(
+            task.queue, task.host
+        )
+        is_later = _timer(order.ran_ms, order.ran_task) > self._place(task)
+        return order.ran_task if is_later and order.ran_task != task.number else None
+
+    def _derived(self, queue: str, host: str) -> HostOrder:
+        """Return the order that follows from the finished tasks of a host that has had none.
+
+        An unfinished task does not count, since it will run after the earlier ones in any case.
+        """
+        bucket = self._index.bucket(queue, host)
+        ran = [self._table[it] for it in islice(reversed(bucket.at(stage.DONE)), 1)]
+        for numbers in (bucket.at(stage.DEAD), bucket.at(stage.CANCELLED)):
+            failed = (self._table[it] for it in islice(reversed(numbers), MAX_READ_FAILURES))
+            ran += islice((it for it in failed if it.attempt and not has_not_begun(it.error)), 1)
+        latest = max(map(self._place, ran), default=0)
+        return HostOrder(queue, host, timer_ms(latest), timer_number(latest))
+
     def place_ms(self, task: Task) -> int:
         """Return when the task has taken its place, or will take it."""
         if place := self.places.records.get(task.number):
@@ -161,6 +198,13 @@ class HostOrders:
             self.hosts.put((record.queue, record.host), record)
             self._review(record.queue, record.host)
 
+    def begin(self) -> None:
+        """Give each host its order. It is called once, when the feature level rises to 12."""
+        for queue, host in self._index.hosts():
+            if not queue.startswith(OWN_QUEUE_PREFIX):
+                self.hosts.put((queue, host), self._derived(queue, host))
+                self._review(queue, host)
+
     def note_claim(self, task: Task, is_in_order: bool) -> None:
         """Call this before a task with a host is leased."""
         name = task.queue, task.host
@@ -169,9 +213,7 @@ class HostOrders:
                 self.hosts.remove(name)
             return
         if not self.is_ordered(task):
-            self.hosts.put(name, HostOrder(*name, ran_ms=0, ran_task=0))
-            if done := self._index.bucket(*name).at(stage.DONE):
-                self._note_run(self._table[done.last()])
+            self.hosts.put(name, self._derived(*name))
         if self.place_ms(task) != task.created_ms:
             self.move(task, self.place_ms(task))
 

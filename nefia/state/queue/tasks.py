@@ -10,6 +10,7 @@
 | leased             | release of a task never begun    | pending, with an attempt less |
 | leased             | postponement, with a delay       | pending, with an attempt less |
 | pending, dead      | a late ack in an exchange        | done                          |
+| pending            | claim, when it is overtaken      | dead                          |
 | pending, leased    | cancel                           | cancelled                     |
 | pending            | retry, between two attempts      | pending, and ready at once    |
 | dead, cancelled    | retry                            | pending, with attempt 0       |
@@ -40,7 +41,7 @@ From feature level 11 on, a client's push is refused if its key stands for anoth
 """
 
 import math
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import lru_cache, partial
 from hashlib import blake2b
 from itertools import compress, count, islice
@@ -48,7 +49,7 @@ from sys import intern
 
 from msgspec.structs import replace
 
-from nefia.api.queue import key_of_copy, lease_expiry
+from nefia.api.queue import is_lease_expiry, key_of_copy, lease_expiry
 from nefia.state import commands, footprint
 from nefia.state.commands import DEFAULT_QUEUE, NewTask
 from nefia.state.limits import (
@@ -119,6 +120,7 @@ BACKOFF_MS = (10_000, 300_000, 600_000)
 and the default three attempts outlast a restart of a service that the task depends on."""
 
 REPLACED = "A newer period has replaced it."
+OVERTAKEN = "It is not tried again, since task {later} has run on the host after it."
 NOT_KEPT = "The task has finished, and its result is no longer kept."
 MAX_EVICTIONS = 2 * MAX_EXPIRIES_PER_APPLY
 """The `effort` that one entry spends on evicting tasks. It is as many as one entry can finish."""
@@ -322,7 +324,9 @@ class Queue:
         An upgraded state does not know whether its retention was written, so its tasks stay until
         the leader says so (`SetRetention`). A new cluster has nothing to lose meanwhile.
         """
-        self.retention = self.retention or TaskRetention(is_upper_bound=not self.table)
+        if self.retention is None:
+            self.retention = TaskRetention(is_upper_bound=not self.table)
+            self.order.begin()
 
     def end_entry(self) -> None:
         self.flush()
@@ -539,11 +543,12 @@ class Queue:
         claimed_bytes = 0
         is_ahead = isinstance(command, commands.ClaimInSlot)
         is_in_order = isinstance(command, commands.ClaimInOrder)
+        in_order = self._in_order(command, now)
         detaches = isinstance(command, commands.ClaimInSlot) and command.detaches
         takes_oldest = self.format3 or command.takes_oldest
         for taken in range(min(command.limit, MAX_CLAIM_TASKS, self.leases_left(command))):
             if is_in_order:
-                number = self.order.next_to_claim(command.queue, command.hosts)
+                number = next(in_order, None)
             elif takes_oldest:
                 number = oldest_to_claim(among)
             else:
@@ -579,6 +584,20 @@ class Queue:
             if is_alone:
                 break
         return TasksOutcome(tuple(claimed), (True,) * len(claimed))
+
+    def _in_order(self, command: commands.ClaimTasks, now: int) -> Iterator[int]:
+        """Yield the tasks to claim. A retry that would undo a later command dies instead."""
+        left = MAX_SWEPT_TASKS
+        while left > 0 and (number := self.order.next_to_claim(command.queue, command.hosts)):
+            task = self.table[number]
+            later = self.order.too_late_after(task)
+            if later is None or self.detached.get(task):
+                yield number
+                continue
+            # An expired lease goes on saying that the last attempt may have succeeded.
+            error = task.error if is_lease_expiry(task.error) else OVERTAKEN.format(later=later)
+            self._finish(task, DEAD, now, result=b"", error=error)
+            left -= effort(task.size_bytes)
 
     def leases_left(self, claim: commands.ClaimTasks) -> int:
         """Return how many more tasks the reserve for results allows to be leased."""
