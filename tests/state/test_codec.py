@@ -219,6 +219,8 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.BeginTrial(
         3, 1_790_000_000, b"d", b"s", ("web",), wire_records.FALLBACK, "why", True, ("web",)
     ),
+    c.VouchForPerson(wire_records.IDENTITY, "Anna", "staff", keeps_names=True),
+    c.MovePerson(wire_records.IDENTITY, wire_records.Identity("https://new", "8"), "Anna", True),
     c.NotePreparation(3, "web"),
     c.EndTrial(3, "exit code 1", "a secret differs", ("jobs",), True),
     c.NoteMigration(3, "web"),

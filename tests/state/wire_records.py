@@ -217,4 +217,5 @@ RECORDS: tuple[Record, ...] = (
     Trial(3, ("web",), "failed", FALLBACK, "a secret", True, ("web",), "exit code 1", 2, ("web",)),
     Schedule("backup", "30 4 * * * UTC", 1_790_000_000, 1_789_990_000, 2, 60_000),
     Calendar(70_000, 1_790_000_000_000, CalendarPhase.SETTLING, 90_000, (1, 86_400_000)),
+    Person("https://id", "8", "Thomas", former_names=("Tom",), is_unpinned=True),
 )
