@@ -82,6 +82,23 @@ def _open_home(command: CommandConfig) -> Iterator[HomeNotDeclared]:
         yield HomeNotDeclared(command.name, account.pw_name, home)
 
 
+def directories_with_own_rule(command: CommandConfig) -> list[str]:
+    """Return the directories in `accept_local_data` that only their own rule opens. Blocks.
+
+    Landlock's rule sticks to the directory of the command's start. So if such a directory is
+    replaced or mounted later, each write there is refused. The command cannot do that itself, since
+    it cannot write to the parent. Any other directory may be replaced without harm.
+    """
+    if not is_confined(command):
+        return []
+    opened = (*SCRATCH, *command.declared.places)
+    return [
+        path
+        for path in command.declared.accept_local_data
+        if not _is_below(os.path.dirname(os.path.realpath(path)), opened)
+    ]
+
+
 def _is_below(path: str, directories: Iterable[str]) -> bool:
     real = PurePath(os.path.realpath(path))
     return any(real.is_relative_to(os.path.realpath(each)) for each in directories)

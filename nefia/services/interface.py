@@ -265,6 +265,14 @@ class DataSource:
         await trio.sleep_forever()
         raise AssertionError
 
+    async def note_local_directories(self, name: str) -> None:
+        """Note what the directories in `accept_local_data` are, just before the service starts."""
+
+    async def until_local_replaced(self, name: str) -> str:
+        """Wait until the running service can no longer write to one of them, and say why."""
+        await trio.sleep_forever()
+        raise AssertionError
+
     async def until_moved(self, name: str) -> str:
         """Wait until the running service has lost its data to another node, and say so."""
         await trio.sleep_forever()

@@ -197,6 +197,7 @@ class Supervisor:
         tenure = evolve(tenure, memory=self._memories(each.name), why_data_lost=why_data_lost)
         if end := await self._migrate(each, tenure):
             return end
+        await self._health.data.note_local_directories(each.name)
         if obstacle := await self._health.versions.clearance(each.service.config):
             each.error = obstacle
             return Event.BLOCK
@@ -288,11 +289,16 @@ class Supervisor:
             each.service.fence()  # A broken service gets no graceful stop.
             return ServiceFailed(f"{each.name} does not work: {reason}")
 
+        async def shut_out() -> ServiceFailed:
+            """It gets a graceful stop, since it may have other data to save."""
+            reason = await self._health.data.until_local_replaced(each.name)
+            return ServiceFailed(f"{each.name} does not work: {reason}")
+
         if each.stop_reason:  # It was asked while it was kept; see `_ask_to_stop`.
             return Event.STOP
         if each.is_stale:
             await self._refresh(each)
-        failure = await _first(each.service.failed, broken)
+        failure = await _first(each.service.failed, broken, shut_out)
         await trio.lowlevel.checkpoint_if_cancelled()
         if isinstance(failure, BatchEnded):
             _log.info("batch_ended", service=each.name)

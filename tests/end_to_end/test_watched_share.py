@@ -1,7 +1,11 @@
 """A real daemon notices that a service's share goes, or is mounted afresh."""
 
+import tempfile
+from pathlib import Path
+
 import pytest
 
+from nefia.linux import landlock
 from tests.lab.hosts import needs_hosts
 from tests.lab.machines.namespace import namespaces
 from tests.lab.services import command
@@ -54,7 +58,9 @@ def test_a_service_writes_again_after_a_remount_and_waits_after_an_unmount(site,
     written = machine.root / point.relative_to("/") / "pid"
     at_leisure(written.exists, "the shop writes")
 
-    machine.host.shell(unmount, mount, f"rm {point}/pid")
+    machine.host.shell(unmount, mount)
+    at_leisure(lambda: shop(machine)["failures"], "the remount is noticed")
+    machine.host.shell(f"rm {point}/pid")
     at_leisure(written.exists, "the shop writes again")
 
     machine.host.shell(unmount)
@@ -73,3 +79,24 @@ def test_a_command_does_not_start_on_the_mount_point_after_its_migration(site, s
 
     at_leisure(lambda: shop(machine)["failures"], "the start has failed")
     assert [*(machine.root / point.relative_to("/")).iterdir()] == []
+
+
+@pytest.fixture
+def lasting():
+    """A directory outside those that every command can write."""
+    with tempfile.TemporaryDirectory(dir="/var/lib") as path:
+        yield Path(path)
+
+
+@pytest.mark.skipif(bool(landlock.why_unavailable()), reason="needs Landlock")
+def test_a_command_writes_again_after_its_local_directory_was_replaced(site, lasting):
+    [machine] = site.machines
+    (cache := lasting / "cache").mkdir()
+    written = machine.root / cache.relative_to("/") / "pid"
+    script = f"while :; do echo $$ >{cache}/pid; sleep 0.1; done 2>/dev/null"
+    site.form(command("shop", "sh", "-c", script, accept_local_data=[str(cache)]))
+    at_leisure(written.exists, "the shop writes")
+
+    machine.host.shell(f"mount -t tmpfs cache {cache}")
+
+    at_leisure(written.exists, "the shop writes to the new mount")

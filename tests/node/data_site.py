@@ -14,6 +14,7 @@ from attrs import define, evolve, field
 
 from nefia.admin.actions.data import DataActions
 from nefia.base.errors import NefiaError, Permission
+from nefia.config.confinement import directories_with_own_rule
 from nefia.config.data_places import (
     layout_of,
     local_data_of,
@@ -73,6 +74,9 @@ class Directories:
 
     async def local_directories(self, service):
         return local_directories(service)
+
+    async def directories_with_own_rule(self, command):
+        return directories_with_own_rule(command)
 
     async def has_mark(self, place, token):
         await trio.sleep(0.001)

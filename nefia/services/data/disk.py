@@ -11,7 +11,9 @@ from nefia.base.clock import NodeClock
 from nefia.base.errors import Permission
 from nefia.base.threads import in_thread
 from nefia.config import ServiceConfig
+from nefia.config.confinement import directories_with_own_rule
 from nefia.config.data_places import Place, local_directories, places_of
+from nefia.config.schema.services import CommandConfig
 from nefia.services.data import directories
 
 LOOK_SECONDS = 5.0
@@ -34,6 +36,9 @@ class Disk:
 
     async def local_directories(self, service: ServiceConfig) -> list[str]:
         return await in_thread(local_directories, service)
+
+    async def directories_with_own_rule(self, command: CommandConfig) -> list[str]:
+        return await self._look(command.name, partial(directories_with_own_rule, command))
 
     async def has_mark(self, place: Place, token: str) -> bool:
         return await self._look(place.path, partial(directories.has_mark, place, token))

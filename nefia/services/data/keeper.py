@@ -28,10 +28,12 @@ from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.config import ServiceConfig
 from nefia.config.data_places import Place, has_places, layout_of
 from nefia.config.kinds import kind_of
+from nefia.config.schema.services import CommandConfig
 from nefia.node.node import Node
 from nefia.node.placement.member_health import DATA, ROLE
 from nefia.services.checks.eligibility import Condition
 from nefia.services.data.disk import Disk
+from nefia.services.data.local_watch import LocalWatch
 from nefia.services.data.watch import DataWatch
 from nefia.services.interface import DataSource
 from nefia.state.cluster.data import (
@@ -71,6 +73,8 @@ class DataKeeper(DataSource):
         """Why the last start of a service was refused, for as long as that holds."""
         self._watches: dict[str, DataWatch] = {}
         """The directories of each service's last start. A reload leaves them to the running one."""
+        self._local_watches: dict[str, LocalWatch] = {}
+        """The same for `accept_local_data`."""
 
     def configure(self, services: Sequence[ServiceConfig]) -> None:
         self._services = {each.name: each for each in services if each.may_declare_data}
@@ -190,6 +194,18 @@ class DataKeeper(DataSource):
         if name not in self._watches:  # Its start had no data to look for.
             await trio.sleep_forever()
         return await self._watches[name].until_lost()
+
+    async def note_local_directories(self, name: str) -> None:
+        self._local_watches.pop(name, None)
+        service = self._services.get(name)
+        if isinstance(service, CommandConfig) and service.accept_local_data:
+            watch = self._local_watches[name] = LocalWatch(service, self._clock, self.disk)
+            await watch.first_look()
+
+    async def until_local_replaced(self, name: str) -> str:
+        if name not in self._local_watches:
+            await trio.sleep_forever()
+        return await self._local_watches[name].until_replaced()
 
     async def until_moved(self, name: str) -> str:
         while not (holder := self._other_holder(name)):
