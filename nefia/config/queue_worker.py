@@ -74,7 +74,7 @@ def describe_stops(services: Sequence[ServiceConfig]) -> str:
     parts = ", ".join(f"{name} {format_duration(each)}" for name, each in seconds.items())
     total = format_duration(sum(seconds.values()))
     text = f"The services' stops can hold up a switchover for {total} ({parts})."
-    if any(each.own_stop_seconds for each in services):
+    if any(each.own_stop_seconds for each in services if not isinstance(each, CommandConfig)):
         text += " A shorter limit in a unit or a Compose file ends its stop sooner."
     if any(each.is_worker for each in services):
         text += " A failure that moves the services ends the wait for the workers' jobs."

@@ -1,4 +1,4 @@
-"""Units and projects get their own time, and a stop that kills is a fault.
+"""Units, projects and commands with data get their own time, and a stop that kills is a fault.
 
 tests/trials/test_stops.py shows it with Debian's Redis.
 """
@@ -64,6 +64,21 @@ def test_writing_the_default_is_a_change(tmp_path, key):
     written = loaded(tmp_path, UNIT | {key: "10s"})
     assert without.services != written.services
     assert config_digests(without) != config_digests(written)
+
+
+@pytest.mark.parametrize(
+    ("keys", "seconds"),
+    [
+        ({"data": ["/var/lib/db"]}, 600),
+        ({"shared_data": ["/var/nas/db"]}, 600),
+        ({"data": ["/var/lib/db"], "stop_timeout": "10s"}, 10),
+        ({"accept_local_data": ["/var/lib/db"]}, 10),
+        ({}, 10),
+    ],
+)
+def test_a_command_whose_data_must_last_gets_ten_minutes(tmp_path, keys, seconds):
+    [command] = loaded(tmp_path, {"name": "db", "kind": "command", "run": ["true"]} | keys).services
+    assert planned_stop_seconds(command) == seconds
 
 
 def test_a_database_with_a_long_stop_is_not_taken_for_a_worker(tmp_path):

@@ -138,7 +138,7 @@ class ServiceBase:
     """How long nefia waits for a start that systemd limits itself. `start_timeout` begins after it.
     This and `own_stop_seconds` are no keys; see `with_own_limits`."""
     own_stop_seconds: float = field(default=0.0, repr=False)
-    """How long nefia waits for a stop that systemd or Compose limits itself."""
+    """How long nefia waits for a stop that systemd, Compose or a database limits itself."""
 
     name: str = field(
         metadata=described(name_of("a service"), None, "The service's name, unique in this file.")
@@ -150,7 +150,8 @@ class ServiceBase:
         _STOP,
         "10s",
         "How long a planned stop may take before the remaining processes are killed. For a "
-        "[worker](../guides/start-and-stop.md#workers), the default is 10m.",
+        "[worker](../guides/start-and-stop.md#workers), and for a command with `data` or "
+        "`shared_data`, the default is 10m.",
     )
     on_failure: str | None = field(
         default=None,  # The default depends on the other services (`services.reports`).

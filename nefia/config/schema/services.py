@@ -1,7 +1,7 @@
 """The kinds of service, with the keys of wireguard, address, command and hook."""
 
 import re
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from itertools import pairwise
 from os.path import basename
 from pathlib import Path
@@ -36,6 +36,7 @@ from nefia.config.schema.service_base import (
     ABSOLUTE_PATH,
     ARGUMENTS,
     ENV_FILE,
+    LONGEST_SECONDS,
     Cron,
     finishes_jobs_key,
     kind_of,
@@ -477,6 +478,12 @@ class CommandConfig(ProgramBase):
     finishes_jobs: bool = finishes_jobs_key()
     queues: tuple[str, ...] = queues_key()
     keys: tuple[str, ...] = keys_key()
+
+    def with_own_limits(self, written: Container[str]) -> Self:
+        # Unlike a unit, a command cannot say how long its database needs to save. So one whose data
+        # must last decides that itself, by ending. If it fails its check, it is killed at once.
+        must_save = bool(self.data or self.shared_data) and "stop_timeout" not in written
+        return evolve(self, own_stop_seconds=LONGEST_SECONDS if must_save else 0.0)
 
     def directory_for(self, key: str) -> str | None:
         return self.directory if key in IN_DIRECTORY else None
