@@ -40,6 +40,17 @@ def test_a_broken_broker_holds_up_only_its_bridge(site):
     assert site.serving() is leader
 
 
+def test_a_server_starts_although_an_earlier_one_cannot(site):
+    (mark := site.directory / "broken").touch()
+    broker = starts_unless(mark, "broker", on_failure="retry")
+    site.configure(services=[broker, web_server() | NO_DATA])
+    site.cluster.form()
+
+    leader = site.leader()
+    at_leisure(lambda: service(leader, "web")["state"] == "running", "the web server runs")
+    assert service(leader, "broker")["state"] != "running"
+
+
 def test_a_broken_worker_moves_nothing(site):
     mark = site.directory / "broken"
     backup = starts_unless(mark, "backup", finishes_jobs=True)

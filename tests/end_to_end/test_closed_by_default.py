@@ -55,8 +55,8 @@ class NewHub:
 
 
 @pytest.fixture
-def site(workdir, pytestconfig):
-    with Site(workdir, namespaces(release=pytestconfig.option.release), count=1) as site:
+def site(workdir):
+    with Site(workdir, namespaces(), count=1) as site:
         yield site
 
 

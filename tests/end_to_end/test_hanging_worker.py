@@ -24,12 +24,11 @@ nefia.Worker(nefia.Client(sys.argv[1]), "default", do, time_limit=1).run()
 """
 
 
-def test_its_queue_goes_on(workdir, pytestconfig):
+def test_its_queue_goes_on(workdir):
     program = workdir / "worker.py"
     program.write_text(WORKER)
     with new_cluster(workdir, 1, raft=PATIENT) as cluster:
         [node] = cluster.daemons
-        node.release = pytestconfig.option.release
         python = install(node.release) / "python" if node.release else sys.executable
         keys = {"finishes_jobs": True, "accept_local_data": []}
         node.configure(services=[command("worker", python, program, node.socket, **keys)])

@@ -95,8 +95,8 @@ def device_reached_from(host: Host) -> list[str]:
 
 
 @pytest.fixture
-def office(workdir, pytestconfig) -> Iterator[HubWithLinks]:
-    kind = namespaces(release=pytestconfig.option.release)
+def office(workdir) -> Iterator[HubWithLinks]:
+    kind = namespaces()
     with Site(workdir, kind, count=1, network=DUAL_STACK) as site:
         yield HubWithLinks(site)
 

@@ -105,6 +105,17 @@ def test_work_in_the_background_is_part_of_the_attempt(daemon, tmp_path):
     assert (tmp_path / "sent").exists()
 
 
+def test_python_is_not_forked_for_each_task(daemon):
+    push_and_wait = ("queue", "push", "--queue=q", "--wait", "1")
+    argv = daemon.argv("queue", "work", "--queue=q", "--", "sh", "-c", "echo $PPID")
+    with subprocess.Popen(argv) as worker:
+        try:
+            parents = {daemon.ok(*push_and_wait) for _ in range(3)}
+        finally:
+            worker.terminate()
+    assert len(parents) == 1
+
+
 def test_its_commands_die_with_it(daemon, tmp_path):
     with working(daemon, tmp_path) as worker:
         task_id = begun(daemon, tmp_path)

@@ -24,3 +24,19 @@ def test_an_edited_module_fails_the_push_and_installed_packages_do_not(workdir):
         first.write("shop/lib/cart.js", "price = 2\n")
 
         assert f"{first.seen}/shop/lib/cart.js" in first.refused("config", "push", "--yes")
+
+
+def test_with_two_servers_an_edited_file_beside_the_program_fails_the_push(workdir):
+    with machines(workdir, 2) as (_, (first, second)):
+        for machine in (first, second):
+            machine.write("shop/app.py", "import time; time.sleep(1000)\n")
+            machine.write("shop/.env", "PRICE=1\n")
+        program = f"{first.seen}/shop/app.py"
+        shop = {"name": "shop", "kind": "command", "run": ["/usr/bin/python3", program]}
+        first.found([shop | {"files": [program]}])
+        second.join(first)
+        first.ok("config", "push", "--yes")
+
+        first.write("shop/.env", "PRICE=2\n")
+
+        assert f"{first.seen}/shop/.env" in first.refused("config", "push", "--yes")

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.lab.cluster import Cluster, new_cluster
-from tests.lab.daemon import PATIENT
+from tests.lab.daemon import PATIENT, Daemon
 from tests.lab.machines.namespace import namespaces
 from tests.lab.observer import Observer
 from tests.lab.site import Site
@@ -26,7 +26,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     option("--debian", default="bookworm", help="the release that a trial's machines run")
     option("--newest-compose", action="store_true", help="conda-forge's, in place of Debian's")
     option("--patient", action="store_true", help="long timeouts in trials, for a busy machine")
-    option("--release", metavar="COMMIT", help="run it in the fixture `site`, not this checkout")
+    option("--release", metavar="COMMIT", help="the daemons run this release, not this checkout")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    Daemon.release = config.option.release
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
@@ -89,7 +93,7 @@ def cluster(workdir: Path) -> Iterator[Cluster]:
 
 
 @pytest.fixture
-def site(workdir: Path, pytestconfig: pytest.Config) -> Iterator[Site]:
+def site(workdir: Path) -> Iterator[Site]:
     """Three machines on one switch, with long timeouts. `site.form` starts their daemons."""
-    with Site(workdir, namespaces(release=pytestconfig.option.release)) as opened:
+    with Site(workdir, namespaces()) as opened:
         yield opened

@@ -33,8 +33,8 @@ GRACE_SECONDS = 2.0
 class TestOffice:
     @pytest.fixture(scope="class")
     @staticmethod
-    def hub(tmp_path_factory, pytestconfig):
-        kind = namespaces(release=pytestconfig.option.release)
+    def hub(tmp_path_factory):
+        kind = namespaces()
         with Site(tmp_path_factory.mktemp("site"), kind) as site:
             hub = Hub(site)
             site.form(*hub.services())

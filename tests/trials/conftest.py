@@ -13,6 +13,7 @@ from tests.lab.machines.nspawn import nspawn
 from tests.lab.procedures import MANUAL, VIRTUAL_IP
 from tests.lab.site import Site
 from tests.lab.virtual_ip_watch import on_one_host
+from tests.releases.installed import export
 from tools.debian_package import ROOT, build
 
 
@@ -32,10 +33,12 @@ def disks() -> Iterator[Path]:
 
 
 @pytest.fixture(scope="session")
-def image(debian: str) -> Iterator[Path]:
+def image(debian: str, pytestconfig: pytest.Config) -> Iterator[Path]:
     """Debian with this checkout installed. A module overrides this to boot something else."""
     with scratch() as directory:
-        yield image_of_checkout(debian, directory)
+        release = pytestconfig.option.release
+        checkout = export(release, directory / "release") if release else ROOT
+        yield image_of_checkout(debian, directory, checkout)
 
 
 @pytest.fixture

@@ -31,8 +31,8 @@ UPLOAD_SECONDS = 30
 
 
 @pytest.fixture
-def site(workdir, pytestconfig):
-    kind = namespaces(raft={"trailing_logs": 1}, release=pytestconfig.option.release)
+def site(workdir):
+    kind = namespaces(raft={"trailing_logs": 1})
     with Site(workdir, kind) as opened:
         yield opened
 

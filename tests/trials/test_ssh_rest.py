@@ -47,9 +47,7 @@ def is_done(keyboard: socket.socket, deadline: float) -> bool:
     return True
 
 
-def test_inherited_sessions_outlast_the_timeout_for_unacknowledged_data(
-    workdir, sized, pytestconfig
-):
+def test_inherited_sessions_outlast_the_timeout_for_unacknowledged_data(workdir, sized):
     timeout = sized(30, 30, DEFAULT_UNACKNOWLEDGED_SECONDS)
     rest_seconds = round(REST_FACTOR * timeout)
 
@@ -59,7 +57,7 @@ def test_inherited_sessions_outlast_the_timeout_for_unacknowledged_data(
                 "sysctl", "-qw", f"net.netfilter.nf_conntrack_tcp_timeout_{name}={timeout}"
             )
 
-    with Site(workdir, namespaces(release=pytestconfig.option.release), network=DUAL_STACK) as site:
+    with Site(workdir, namespaces(), network=DUAL_STACK) as site:
         hub = OfficeHub(site)
         hub.form(*hub.services(nat_source=VIRTUAL_IP))
         site.at_boot(set_timeouts)

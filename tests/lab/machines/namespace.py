@@ -26,7 +26,7 @@ class NamespaceMachine(Daemon, Machine):
         address = f"{place.cables[-1].ip}:{RAFT_PORT}"
         files = certified(place.directory, place.name) if tls else None
         Daemon.__init__(self, place.directory, place.name, address, raft=raft, tls=files)
-        self.release = release
+        self.release = release or Daemon.release
 
     def start_system(self, power: ExitStack) -> None:
         self.prefix = self.host.prefix
