@@ -6,7 +6,7 @@ import pytest
 
 from tests.lab import faults
 from tests.lab.network import VIRTUAL_IP
-from tests.lab.procedures import PUSH, edit, status_of
+from tests.lab.procedures import PUSH, status_of
 from tests.manual.pages import commands, section
 from tests.trials.compose.machines import make_image
 from tests.trials.compose.steps import all_could_lead, fetched, has_processes, settled
@@ -14,10 +14,11 @@ from tests.trials.programs.steps import MOVE_SECONDS, set_services
 from tests.waiting import at_leisure
 
 PAGE = "docs/start/compose.md"
-COMPOSE_YAML, DOT_ENV, SERVICES, FIRST_COMMANDS = section(PAGE, "Run it")
+COMPOSE_YAML, SERVICES, FIRST_COMMANDS = section(PAGE, "Run it")
 [DEPLOYING] = section(PAGE, "Deploy a new version")
 [GRANTED] = section("docs/guides/compose.md", "Use the key-value store")
-ENV = "srv/shop/.env"
+FILE = "srv/shop/compose.yaml"
+RETAG, PUSH_COPY, ROLLBACK = (command for command, _ in commands(DEPLOYING))
 SECRET = "Zq7Xw9Kp2Vb5"
 UNTIL_STOPPED = "trap 'echo {0} stops; exit' TERM; {1} & wait"
 
@@ -47,6 +48,11 @@ def typed(machine, command: str, **options) -> str:
     return machine.type(re.sub(r"\s*#.*", "", command) + (" --yes" if asks else ""), **options)
 
 
+def deploy(machine, image: str, **options) -> str:
+    typed(machine, RETAG.replace("shop:2", image))
+    return typed(machine, PUSH_COPY, **options)
+
+
 def codes(machine) -> set[str]:
     return {each["code"] for each in status_of(machine).get("remarks", ())}
 
@@ -55,8 +61,7 @@ def test_the_first_push(site, client):
     first, second, third = site.machines
     make_image(site.machines, "shop:1", shop("version 1"))
     for machine in (first, second):
-        machine.write("srv/shop/compose.yaml", COMPOSE_YAML.text)
-        machine.write(ENV, DOT_ENV.text)
+        machine.write(FILE, COMPOSE_YAML.text)
     second.type("cd /srv/shop && docker compose up --detach")  # From before nefia.
     third.type("docker run --detach --name=neighbour --restart=always shop:1 work")
 
@@ -84,45 +89,44 @@ def test_the_first_push(site, client):
 def test_a_deployment_needs_its_image_everywhere(site, client):
     first, second, third = site.machines
     make_image([first, second], "shop:2", shop("version 2"))
-    edit(first, "TAG=1", "TAG=2", ENV)
-    pushing, _ = (command for command, _ in commands(DEPLOYING))
-    refusal = typed(first, pushing, fails=True)
+    refusal = deploy(first, "shop:2", fails=True)
     assert f"{third}" in refusal
     assert refusal.count("run docker pull shop:2") == 1
     assert fetched(client, VIRTUAL_IP) == "version 1"
+    assert (first.root / FILE).read_text() == COMPOSE_YAML.text
 
     third.run("docker", "load", "--input=/shared/image.tar")
-    said = typed(first, pushing)
-    assert ".env: changed (content hidden)" in said
+    typed(first, PUSH_COPY)
     serves(client, "version 2")
 
 
-def test_a_bad_deployment_is_rolled_back(site, client):
+def test_a_bad_deployment_with_a_new_secret_is_rolled_back(site, client):
     first = site.machines[0]
     broken = shop("version 3") | {"migrate": 'echo "error: no table for $KEY"; exit 3'}
     make_image(site.machines, "shop:3", broken)
-    edit(first, "TAG=2", f"TAG=3\nKEY={SECRET}", ENV)
+    first.write("srv/shop/.env", f"KEY={SECRET}\n")
     override = 'services: {migrate: {environment: {KEY: "${KEY}"}}}\n'
     first.write("srv/shop/compose.override.yaml", override)
-    pushing, rollback = (command for command, _ in commands(DEPLOYING))
-    failure = typed(first, pushing, fails=True)
+    failure = deploy(first, "shop:3", fails=True)
+    assert SECRET not in failure
     assert re.search(r"shop-migrate-1 has exited with code 3.* no table for \$\{KEY\}", failure)
     assert "no table for ${KEY}" in first.ok("service", "logs", "shop")
 
-    typed(first, rollback)
+    typed(first, ROLLBACK)
     serves(client, "version 2")
     for machine in site.machines:
         assert not (machine.root / "srv/shop/compose.override.yaml").exists()
         assert SECRET not in machine.log_text
 
 
-def test_a_version_that_crashes_after_a_moment_fails_the_push(site, client):
+def test_a_version_that_crashes_after_a_moment_undoes_itself(site, client):
     first = site.machines[0]
     make_image(site.machines, "shop:4", shop("version 4") | {"work": "sleep 2; exit 3"})
-    edit(first, "TAG=2", "TAG=4", ENV)
-    assert re.search("has failed: .*shop-worker-1 .* with code 3", first.type(PUSH, fails=True))
-    first.type("nefia config rollback --yes")
+    failure = deploy(first, "shop:4", fails=True)
+    assert re.search("error: reverted: .*shop-worker-1 .* with code 3", failure)
     serves(client, "version 2")
+    for machine in site.machines:
+        assert "shop:4" not in (machine.root / FILE).read_text()
 
 
 def test_a_crashed_container_is_dockers_to_restart_and_a_stopped_one_nefias(site, client):
@@ -180,8 +184,7 @@ def test_a_container_keeps_its_progress_in_the_store(site, client):
     make_image(site.machines, "shop:4", shop("version 4") | {"work": work})
     mounts = '["/usr:/usr:ro", "/usr/lib:/lib:ro", "/usr/lib64:/lib64:ro"]'
     first.write("srv/shop/compose.override.yaml", f"services: {{worker: {{volumes: {mounts}}}}}")
-    edit(first, "TAG=2", "TAG=4", ENV)
-    first.type(PUSH)
+    deploy(first, "shop:4")
     leader = settled(site, "shop")
     term = leader.status()["term"]
     at_leisure(lambda: first.cli("kv", "get", "importer/term").stdout == str(term), "it writes")
