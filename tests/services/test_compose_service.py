@@ -419,16 +419,20 @@ async def test_if_docker_is_slow_the_cause_comes_from_compose(machine, autojump_
 
 
 @pytest.mark.parametrize(("code", "is_batch"), [(0, True), (1, False)])
+@pytest.mark.parametrize(
+    "next_run", [RUNNING, ("restarting", "Restarting (137) 1 second ago")], ids=["runs", "fenced"]
+)
 async def test_a_batch_has_ended_if_compose_misses_dockers_restart(
-    machine, monkeypatch, code, is_batch
+    machine, monkeypatch, next_run, code, is_batch
 ):
-    monkeypatch.setattr(batch_project, "_has_worked", lambda container: True)
+    monkeypatch.setattr(batch_project, "_has_worked", lambda container: False)
     machine.project = evolve(PROJECT, parts={"web": PARTS["web"]})
     machine.containers = {"web": RUNNING}
     worker = evolve(SHOP, finishes_jobs=True)
     machine.service = batch_project.WorkerProject(worker, machine.service._guard)
     await machine.start()
 
+    machine.containers["web"] = next_run
     machine.service.has_failed(f"exit code 0: web exited with code {code}")
 
     assert isinstance(await machine.service.failed(), BatchEnded) == is_batch

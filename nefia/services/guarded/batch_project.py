@@ -57,15 +57,17 @@ class BatchProject(ComposeService):
     async def _has_ended_batch(self, container: Container) -> bool:
         if not (self.config.is_worker or self._project.parts[container.part].is_always_restarted):
             return False
-        has_succeeded = container.exit_code == 0 or self._is_restarted_after_success(container)
-        return has_succeeded and await self._keeper.in_thread(_has_worked, container)
+        if container.exit_code == 0:
+            return await self._keeper.in_thread(_has_worked, container)
+        return self._is_restarted_after_success(container)
 
     def _is_restarted_after_success(self, container: Container) -> bool:
         """Compose ends if Docker restarts a container before Compose has seen it restarting.
 
-        Docker has then forgotten the exit code, and only Compose's last line has it.
+        Docker then knows only the next run, which the guard may have killed since. The exit code
+        of the batch is in Compose's last line.
         """
-        if not (self._failed.is_set() and container.state == "running"):
+        if not self._failed.is_set():
             return False
         name = container.name.removeprefix(f"{container.project}-")
         return self._failure.endswith(f" {name} exited with code 0")
