@@ -363,6 +363,15 @@ def test_a_retry_in_bulk_skips_what_was_overtaken_before_the_upgrade(old, end):
     assert old.task(elsewhere).state == "pending"
 
 
+def test_a_retry_in_bulk_skips_what_was_overtaken_in_a_restored_older_snapshot(old, fleet):
+    old.fail(v1 := old.attempt(max_attempts=1))
+    old.ack(old.attempt())
+    for step in steps("restore", old.driver.machine.snapshot_records(), term=1):
+        assert not isinstance(fleet.driver.do(step), Refusal)
+
+    assert fleet.retry_all() == [v1]
+
+
 def test_a_failure_that_is_done_is_overtaken_after_the_upgrade(old):
     old.ack(v1 := old.attempt(), b'{"exit_code":1}')
     old.ack(v2 := old.attempt())
