@@ -49,6 +49,20 @@ async def test_a_failed_command_is_retried_once_its_cause_is_repaired(fleet):
         assert outcomes(await ended(client, retried)) == [("succeeded", 0, "patched\n")]
 
 
+async def test_a_failure_names_the_later_command_that_its_retry_may_undo(fleet):
+    async with agent(follower_of(fleet), "--command-queue=fleet") as client:
+        ids = []
+        for command in ("false", "true"):
+            begun = await done(client, "command.run", command=command, key=command, hosts=["web-1"])
+            ids.append((await ended(client, begun))["commands"][0]["id"])
+        failed, later = ids
+
+        [shown] = (await done(client, "command.wait", ids=[failed]))["commands"]
+        assert f"command {later} " in shown["detail"]
+        retried = await done(client, "command.retry", ids=[failed], state="failed")
+        assert f"command {later}." in retried["summary"]
+
+
 async def test_a_command_in_a_session_runs_in_its_directory(fleet):
     node = follower_of(fleet)
     opened = node.call("session_open", host="web-2", cwd=str(fleet.directory), forward=True)

@@ -45,6 +45,7 @@ from nefia.cli.mcp.reports import (
     Report,
     State,
     finding_of,
+    later_command,
     page_of,
     report_of,
     summary_of,
@@ -235,13 +236,15 @@ class Commands:
             task = answer.task
             found = finding_of(answer).state
             if found != state:
-                remarks.append(f"{task.id} is left alone, since it is {found} and not {state}.")
+                remarks.append(f"{task.id} is left alone, since its state is {found}.")
                 continue
             again = await self._change(retry_of(task), has_changed)
             has_changed |= has_started(again)
             what = "runs again" if has_started(again) else "was retried already"
             copy = "" if again.task.id == task.id else f" as {again.task.id}"
             remarks.append(f"{task.id} {what}{copy}.")
+            if has_started(again) and (later := later_command(answer)):
+                remarks.append(f"It may undo the later command {later}.")
         hosts = _hosts_of([answer.task for answer in answers])
         return report_of(await self._follow(hosts, deadline, context), " ".join(remarks))
 
@@ -463,10 +466,10 @@ COMMAND_TOOLS = (
         "Run failed commands again",
         "Run commands whose state is `failed` or `not_run` once more on their hosts, after the "
         "cause is repaired, and report as {run} does.\n\nEach runs after all that its host has got "
-        "meanwhile, so make sure that it undoes no later command. A retry may have a new id. If it "
-        "fails too, retry the id in its report. If you lack the answer, repeat the call with the "
-        "same arguments.\n\nFor a command in any other state, check its host, and use {run} with a "
-        "new key.",
+        "meanwhile, so it may undo a later command. The failure's `detail` in {wait} names such a "
+        "command. A retry may have a new id. If it fails too, retry the id in its report. If you "
+        "lack the answer, repeat the call with the same arguments.\n\nFor a command in any other "
+        "state, check its host, and use {run} with a new key.",
         _ACTS,
     ),
 )

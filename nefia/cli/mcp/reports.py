@@ -66,6 +66,8 @@ def finding_of(answer: OneTask) -> Finding:
     state, detail = _judged(answer, result)
     if answer.retried_as:
         detail = f"This is an earlier run. It was retried as command {answer.retried_as}."
+    elif state in (State.FAILED, State.NOT_RUN) and (later := later_command(answer)):
+        detail = f"{detail} A retry may undo the later command {later} on this host.".lstrip()
     has_exit_code = result is not None and not result.is_outcome_unknown
     error, output = _texts_of(task, result)
     return Finding(
@@ -79,6 +81,11 @@ def finding_of(answer: OneTask) -> Finding:
         error=_plain(error),
         finished_at=task.finished_at,
     )
+
+
+def later_command(answer: OneTask) -> str | None:
+    """Return the id of a command that has come after this finished one on its host."""
+    return answer.order.overtaken_by if answer.order else None
 
 
 def _texts_of(task: Task, result: CommandResult | None) -> tuple[str, str]:
