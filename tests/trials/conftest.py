@@ -8,12 +8,11 @@ from pathlib import Path
 import pytest
 
 from tests.lab.company import Company
-from tests.lab.machines.images import image_of_checkout, scratch
+from tests.lab.machines.images import image_of_checkout, image_of_release, scratch
 from tests.lab.machines.nspawn import nspawn
 from tests.lab.procedures import MANUAL, VIRTUAL_IP
 from tests.lab.site import Site
 from tests.lab.virtual_ip_watch import on_one_host
-from tests.releases.installed import export
 from tools.debian_package import ROOT, build
 
 
@@ -36,9 +35,10 @@ def disks() -> Iterator[Path]:
 def image(debian: str, pytestconfig: pytest.Config) -> Iterator[Path]:
     """Debian with this checkout installed. A module overrides this to boot something else."""
     with scratch() as directory:
-        release = pytestconfig.option.release
-        checkout = export(release, directory / "release") if release else ROOT
-        yield image_of_checkout(debian, directory, checkout)
+        if commit := pytestconfig.option.release:
+            yield image_of_release(debian, directory, commit)
+        else:
+            yield image_of_checkout(debian, directory)
 
 
 @pytest.fixture

@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.lab.machines.nspawn import ENVIRONMENT, base_image
+from tests.releases.installed import export, install
 from tools.debian_package import PREFIX, ROOT, build
 from tools.debian_system import layer
 
@@ -57,6 +58,15 @@ def image_of_checkout(release: str, directory: Path, checkout: Path = ROOT) -> P
             text = unit.read_text().replace("/usr/local/bin/", "/usr/bin/")
             (root / "lib/systemd/system" / unit.name).write_text(text)
     return Path(f"{root.with_suffix('.above')}:{below}")
+
+
+def image_of_release(release: str, directory: Path, commit: str) -> Path:
+    """As `image_of_checkout`, with the program, the units and the libraries of an earlier nefia."""
+    image = image_of_checkout(release, directory, export(commit, directory / "source"))
+    [installed] = install(commit).parent.glob("lib/*/site-packages")
+    [libraries] = directory.glob("checkout.above/usr/lib/nefia/lib/*/site-packages")
+    shutil.copytree(installed, libraries, dirs_exist_ok=True)
+    return image
 
 
 def with_packages(release: str, name: str, command: str) -> Path:
