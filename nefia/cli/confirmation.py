@@ -33,7 +33,7 @@ def with_losses_confirmed[R: Params, T](
             if not losses:
                 raise
             if not (yes or os.isatty(0)):
-                refusal.hint = f"{remedies(losses)}; or add --yes to accept the loss"
+                refusal.hint = f"{remedies(losses)}; to accept the loss, add --yes"
                 raise
         if not yes:
             for loss in losses:

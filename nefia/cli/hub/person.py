@@ -48,7 +48,7 @@ _SETTINGS = click.Choice([name.replace("_", "-") for name in get_args(api.Person
 def person() -> None:
     """Set and end the VPN access of people, with all their devices.
 
-    WHO is an id from nefia person list, or a name or subject that only one person has.
+    WHO is an id from nefia person list, or a name or subject that only one person has or had.
     """
 
 
@@ -158,6 +158,8 @@ def resume(setup: Setup, who: str) -> None:
     """Admit a suspended, removed or deleted person again."""
     answer = setup.answer(api.PersonResume(who))
     _report(answer)
+    if (resumed := answer.result.person).state == "expired":
+        note(f"Their access has expired. Run nefia person set {resumed.id} --expires DURATION.")
     require_in_effect(setup, in_effect=answer.result.in_effect)
 
 

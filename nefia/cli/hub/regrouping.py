@@ -40,5 +40,5 @@ def note_handover(device: str, handover: Handover | UnsetType | None) -> None:
     if handover and not handover.keeps_key:
         note(
             f"The old key of {device} is revoked, so it needs a new file: run nefia tunnel "
-            f"reissue {device} for a link, or nefia tunnel rotate {device}."
+            f"rotate {device}. With a portal, nefia tunnel reissue {device} gives a link instead."
         )

@@ -213,7 +213,7 @@ class PersonAdmin:
             return
         same, alike = (await known_people(self._hubs, but=who)).match(name)
         if same:
-            raise namesakes.is_known(name, same, self._hubs.now())
+            raise namesakes.is_known(name, same, self._hubs.now(), for_another="add --namesake")
         if alike:
             hint = "if it is somebody else, add --namesake"
             raise namesakes.is_in_doubt(name, alike, self._hubs.now(), hint)

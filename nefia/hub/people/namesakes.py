@@ -153,13 +153,19 @@ def described(person: Person, now: int) -> str:
     return f"{person.name} ({', '.join(facts)})"
 
 
-def is_known(name: str, person: Person, now: int, hint: str = "") -> Conflict:
+def is_known(
+    name: str,
+    person: Person,
+    now: int,
+    hint: str = "",
+    for_another: str = "run nefia person add NAME --namesake",
+) -> Conflict:
     """Return the error for a name that stands for this person. `hint` is for an active one."""
     if person.is_suspended:
         hint = f"nefia person resume {person.id} admits them again"
     elif rule.standing(person, now) != "active":
         hint = f"see nefia person show {person.id}"
-    hints = filter(None, (hint, "for somebody else, run nefia person add NAME --namesake"))
+    hints = filter(None, (hint, f"for somebody else, {for_another}"))
     message = f"{name} is known already as {described(person, now)}"
     return Conflict(message, changed=False, hint="; ".join(hints), reason="known_person")
 

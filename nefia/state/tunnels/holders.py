@@ -180,8 +180,9 @@ def _require_handover(
         for service in sorted(tunnels.tunnels_with(peer.public_key)):
             holder = tunnels.profiles.of(service, peer.public_key).identity
             if holder not in (None, command.identity):
+                person = _named(tunnels, holder)
                 raise Conflict(
-                    f"the key of {peer.name} is that of {_named(tunnels, holder).name}, and "
+                    f"the key of {peer.name} is that of {person.name} ({person.id}), and "
                     "cannot go to anybody else",
                     changed=False,
                     hint="give --end-key instead of --keep-key, and send a new file; if two "

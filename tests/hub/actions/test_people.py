@@ -215,3 +215,15 @@ async def test_a_doubt_about_a_leaver_advises_no_device_for_them(office):
         await office.tunnel("add", name="a9", public_key=new_key(), owner="Anna Berg phone")
     assert f"nefia person show {who}" in raised.value.hint
     assert "--person" not in raised.value.hint
+
+
+async def test_a_rename_to_a_colleagues_name_names_a_remedy_that_works(office):
+    for name in ("Carl", "Dora"):
+        await office.ask("person_add", name=name)
+    with refused("known_person") as raised:
+        await office.ask("person_rename", who="Dora", name="Carl")
+    assert "add --namesake" in raised.value.hint
+    assert "person add" not in raised.value.hint
+
+    renamed = await office.ask("person_rename", who="Dora", name="Carl", is_namesake=True)
+    assert renamed["person"]["name"] == "Carl"
