@@ -16,6 +16,7 @@ from tests import ROOT
 from tests.alerts.histories import faults, judge, violations_of
 from tests.alerts.histories.world import SERVICE, World, open_world
 from tests.node.conditions import reporting
+from tests.releases.installed import install
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -45,10 +46,11 @@ def test_the_same_histories_find_the_false_messages_of_0_6_0(tmp_path: Path) -> 
     archive = subprocess.check_output(["git", "archive", "fbd323d", "nefia", "tests"], cwd=ROOT)
     subprocess.run(["tar", "-x", "-C", tmp_path], input=archive, check=True)
     shutil.copytree(ROOT / "tests/alerts/histories", tmp_path / "tests/alerts/histories")
+    [its_libraries] = install("fbd323d").parent.glob("lib/*/site-packages")
     run = subprocess.run(
         [sys.executable, "-c", FIND_VIOLATIONS],
         cwd=tmp_path,
-        env=os.environ | {"PYTHONPATH": str(tmp_path)},
+        env=os.environ | {"PYTHONPATH": f"{tmp_path}:{its_libraries}"},
         capture_output=True,
         text=True,
     )

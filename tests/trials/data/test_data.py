@@ -122,7 +122,7 @@ def test_the_printed_lines_work_with_any_path(site, pytestconfig):
     for path in paths:
         leader.type(f"rm -r {shlex.quote(path)} && mkdir {shlex.quote(path)}")
         leader.type("nefia service restart odd")
-        leader.type(pasted(await_fault(site, "data_missing"), "nefia data accept"))
+        leader.type(pasted(await_fault(site, "data_missing"), "nefia data accept --accept-loss"))
         at_leisure(leader.runs_services, "it runs again")
 
 
