@@ -19,7 +19,10 @@ FILES = {
     "/usr/local/bin/greeter": GREETER,
     "/etc/systemd/system/greeter.service": "[Service]\nExecStart=/usr/local/bin/greeter\n",
 }
-KINDS = {"command": "run: [/usr/local/bin/greeter]", "systemd": "unit: greeter.service"}
+KINDS = {
+    "command": "run: [/usr/local/bin/greeter]",
+    "systemd": "unit: greeter.service, accept_local_data: []",
+}
 
 
 @pytest.fixture(params=KINDS)
