@@ -38,7 +38,7 @@ from nefia.state.commands import (
 )
 from nefia.state.machine import Machine
 from nefia.state.records import Statement
-from nefia.state.restore import Step, decode_step, encode_step
+from nefia.state.restore import Step, decode_step, encode_step, steps
 from nefia.storage.snapshot.format import INFOS, Encoder, Sealer
 from nefia.tls.certificates import describe, untrusted
 from nefia.tls.connection import TlsObject
@@ -48,7 +48,6 @@ from nefia.tls.invitation import requested_key
 from nefia.tls.openssl import SSL, x509
 from tests import ROOT
 from tests.fuzz import calls, states
-from tests.state.old_restore import steps
 from tests.storage.sample_snapshots import described, state
 from tests.tls.certificates import RECIPES, bake, spoiled, write
 
