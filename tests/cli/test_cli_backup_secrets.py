@@ -282,7 +282,9 @@ def test_a_foreign_file_is_refused_unread(
 def test_the_commands_work_within_256_mib(machine: Machine) -> None:
     def limited(*arguments: str) -> subprocess.CompletedProcess[str]:
         command = ["prlimit", f"--as={256 * MIB}", sys.executable, "-m", "nefia", *arguments]
-        return subprocess.run(command, capture_output=True, text=True, check=False)
+        # Otherwise glibc may reserve 64 MiB of addresses for each thread, which take no memory.
+        variables = os.environ | {"MALLOC_ARENA_MAX": "1"}
+        return subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
 
     arguments = str(machine.file), *option(machine, b"words")
     assert "the backup is written" in limited("backup", *arguments).stderr  # No daemon runs.
