@@ -147,7 +147,9 @@ def test_logind_spares_the_command_of_a_user_who_lingers(site: Site, hosts, ling
     host = hosts[2]
     host.write("etc/systemd/logind.conf", "[Login]\nKillUserProcesses=yes\n")
     host.run("systemctl", "restart", "systemd-logind")
-    host.run("loginctl", "enable-linger" if lingers else "disable-linger", "deploy")
+    # Debian 13's logind refuses a caller whose cgroup is outside the machine.
+    verb = "enable-linger" if lingers else "disable-linger"
+    host.run("systemd-run", "--wait", "loginctl", verb, "deploy")
     host.run("pkill", "-u", "deploy", "sshd", check=False)  # A kept connection is an old login.
     command = "pkill -u deploy sshd; sleep 5; echo end"
     words = ("--queue=fleet", f"--host={host}", "--wait", json.dumps(command))

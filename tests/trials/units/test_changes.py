@@ -90,7 +90,8 @@ def test_a_broken_oneshot_holds_up_the_later_units_but_a_broken_server_does_not(
     [new] = site.others(old)
     new.write("etc/mosquitto/conf.d/broken.conf", "listener 1885 203.0.113.1\n")
     new.type("touch /run/no-volume")
-    old.run("nefia", "cluster", "transfer-leader", "--to", new.node_id, check=False)
+    # The broken file is drift, for which a switchover would be refused.
+    old.run("nefia", "cluster", "transfer-leader", "--to", new.node_id, "--force", check=False)
 
     at_leisure(lambda: service(new, "volume")["failures"] >= 2, "the oneshot keeps failing")
     assert "nefia service stop volume" in service(new, "dns")["error"]
