@@ -115,7 +115,8 @@ class Attempt:
     @classmethod
     def of(cls, hubs: Hubs, request: Request[Any]) -> Attempt:
         """Return the attempt for a request on the admin socket."""
-        unasked = {"seq", *request.options.__struct_fields__}
+        # A command learns of a loss from a refusal, so its repeat begins without `accept`.
+        unasked = {"seq", "accept", *request.options.__struct_fields__}
         asked = {name: it for name, it in request.params().items() if name not in unasked}
         encoded = msgspec.json.encode((request.action, asked))
         return cls(hubs, request.request_id, sha256(encoded).hexdigest())

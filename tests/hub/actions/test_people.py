@@ -227,3 +227,11 @@ async def test_a_rename_to_a_colleagues_name_names_a_remedy_that_works(office):
 
     renamed = await office.ask("person_rename", who="Dora", name="Carl", is_namesake=True)
     assert renamed["person"]["name"] == "Carl"
+
+
+async def test_a_repeated_deletion_need_not_accept_its_losses_again(office):
+    await office.invite("Carl")
+    deletion = {"who": "Carl", "request_id": "delete Carl"}
+    first = await office.ask("person_delete", **deletion, accept=["invitations"])
+    repeated = await office.ask("person_delete", **deletion, accept=[])
+    assert repeated["person"]["id"] == first["person"]["id"]
