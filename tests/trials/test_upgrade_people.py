@@ -66,8 +66,9 @@ def check_reach(company, files, expected):
 
 
 def remarks(company, prefix):
-    """Return the leader's warnings and notices whose codes begin with `prefix`, as text."""
-    remarks = company.hub().status().get("remarks", ())
+    """Return the leader's faults and remarks whose codes begin with `prefix`, as text."""
+    status = company.hub().status()
+    remarks = [*status.get("faults", ()), *status.get("remarks", ())]
     return {each["code"]: str(each) for each in remarks if each["code"].startswith(prefix)}
 
 
@@ -128,6 +129,8 @@ def test_people_of_0_3_0_keep_their_access_and_can_then_be_removed(tmp_path, tim
         used, unused = map(visitors["admin"].invite, ("guest", "friend"))
         company.nefia("snapshot", "save", saved := str(tmp_path / "old.snapshot"))
 
+        company.portal["openid"]["recheck"] = ""  # Today's check asks an old portal for this key.
+        company.site.configure(services=company.services)
         upgrade(company)
         files["tablet"] = visitors["staff"].add_device("tablet")
         files["unmatched"] = hire(company, provider, "newcomer", "interns").add_device("phone")
