@@ -17,7 +17,7 @@ Host inner
     ProxyJump bastion
 Host bastion
     ControlMaster auto
-    ControlPath {directory}/unwritable/%C
+    ControlPath {directory}/unwritable/%n
     ControlPersist 1h
 Host *
     HostName 127.0.0.1

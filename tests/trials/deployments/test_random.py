@@ -157,6 +157,7 @@ def check_the_end(site, client, builds):
     trial = at_leisure(lambda: settled_trial(site), "all trials end", SETTLE_SECONDS, pause=1)
     print(f"The cluster has ended on {trial}", flush=True)
     first, *others = site.machines
+    site.cluster.wait_equal()  # A server that has just booted has yet to apply its log.
     for each in site.machines:
         has_fault = "version_failed" in json.dumps(each.status().get("faults"))
         assert has_fault == (trial["state"] == "failed")
