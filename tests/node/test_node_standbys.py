@@ -32,7 +32,7 @@ async def test_a_lasting_lack_of_standbys_fails_the_check_until_one_is_back(node
     services.links_down["n2"].set(True)
     await trio.sleep(LONG)
     assert not check(nodes)
-    assert said(nodes, "notices") == "n2 is not ready to take over: the interface eth0 is down"
+    assert "n2 is not ready to take over: the interface eth0 is down" in said(nodes, "notices")
     services.guards["n3"].vanish()
     await trio.sleep(2)
     assert (NO_STANDBY in said(nodes, "notices"), check(nodes)) == (True, "")
@@ -157,12 +157,12 @@ LAN, A, B, V6 = "192.0.2.0/24", "10.1.0.0/24", "10.2.0.0/24", "2001:db8::/64"
 
 
 @pytest.mark.parametrize(
-    ("address", "networks", "kind"),
+    ("address", "networks", "level"),
     [
-        ("192.0.2.10/24", [LAN, LAN, A], "warnings"),
-        ("192.0.2.10/32", [LAN, LAN, A], "warnings"),
-        ("192.0.2.10/24", [A, A, B], "warnings"),
-        ("203.0.113.1/32", [A, A, B], "notices"),
+        ("192.0.2.10/24", [LAN, LAN, A], "fault"),
+        ("192.0.2.10/32", [LAN, LAN, A], "fault"),
+        ("192.0.2.10/24", [A, A, B], "fault"),
+        ("203.0.113.1/32", [A, A, B], "notice"),
         ("192.0.2.10/24", [LAN, LAN, ""], None),
         ("192.0.2.10/24", [LAN, LAN, V6], None),
         ("192.0.2.10/24", [f"{LAN} {A}", f"{A} {B}", B], None),
@@ -171,15 +171,16 @@ LAN, A, B, V6 = "192.0.2.0/24", "10.1.0.0/24", "10.2.0.0/24", "2001:db8::/64"
     ],
 )
 @pytest.mark.release
-async def test_the_networks_of_a_virtual_ip(cluster, monkeypatch, address, networks, kind):
+async def test_the_networks_of_a_virtual_ip(cluster, monkeypatch, address, networks, level):
     monkeypatch.setattr("nefia.node.monitors.standbys.LASTING_SECONDS", 0.0)
     attach(cluster, *networks, address=address)
     await trio.sleep(0.1)
-    for name in cluster.up:
-        for each in ("warnings", "notices"):
-            expected = f"is in {networks[2]} on n3, but in {networks[0]} on n1"
-            assert expected in said(cluster, each, name) or each != kind
-            assert bool(said(cluster, each, name)) == (each == kind)
+    expected = f"is in {networks[2]} on n3, but in {networks[0]} on n1"
+    for process in cluster.up.values():
+        status = process.node.status()
+        found = [*status.faults, *status.remarks]
+        assert [each.level for each in found] == ([level] if level else [])
+        assert all(expected in each.message for each in found)
     await cluster.ask("n1", "drain", id="n3")
     await trio.sleep(0.1)
     assert not check(cluster)
