@@ -6,6 +6,7 @@ import pytest
 import trio
 from attrs import evolve
 
+from nefia.base.errors import ServiceFailed
 from nefia.config import confinement
 from nefia.config.schema.services import CommandConfig, HookConfig
 from nefia.linux import landlock
@@ -112,3 +113,12 @@ async def test_the_command_has_time_to_save(nursery):
     site.machines["n1"].local[CACHE] = Directory()
     assert await starts(site) == 1
     await site.until(lambda: len(site.lives.lives) == 2)
+
+
+async def test_the_watch_begins_although_the_disk_was_silent_at_the_start(nursery):
+    silence = ServiceFailed("no answer")
+    with patch("tests.node.data_site.directories_with_own_rule", side_effect=silence):
+        site = await running(nursery, APP)
+    assert await starts(site) == 1
+    site.machines["n1"].local[CACHE] = Directory()
+    assert await starts(site) == 2

@@ -26,14 +26,12 @@ class LocalWatch:
         self._command = command
         self._clock = clock
         self._disk = disk
-        self._paths: list[str] = []
+        self._paths: list[str] | None = None
         self._identities: dict[str, int] = {}
 
     async def first_look(self) -> None:
         """Note what each directory is before the start. That start may create a missing one."""
-        with suppress(NefiaError):
-            self._paths = await self._disk.directories_with_own_rule(self._command)
-        for path in self._paths:
+        for path in await self._watched():
             identity = await self._identity_of(path)
             if identity is not None and identity != _ABSENT:
                 self._identities[path] = identity
@@ -41,11 +39,17 @@ class LocalWatch:
     async def until_replaced(self) -> str:
         """Call it once the command runs."""
         while True:
-            for path in self._paths:
+            for path in await self._watched():
                 identity = await self._identity_of(path)
                 if identity is not None and self._identities.setdefault(path, identity) != identity:
                     return f"{path} was removed, replaced or mounted after its start"
             await sleep(self._clock, WATCH_SECONDS)
+
+    async def _watched(self) -> list[str]:
+        if self._paths is None:
+            with suppress(NefiaError):
+                self._paths = await self._disk.directories_with_own_rule(self._command)
+        return self._paths or []
 
     async def _identity_of(self, path: str) -> int | None:
         with suppress(NefiaError):
