@@ -618,7 +618,7 @@ class Machine:
         new.queue.keeping = old.keeping
         new.queue.retention = old.retention
         if old.retention is not None and not new.queue.order.hosts.records:
-            new.queue.order.begin()  # The snapshot may be from below feature level 12.
+            new.queue.order.begin()  # The tasks may be from below feature level 12.
         new.queue.table.observe = old.table.observe
         new.sessions.table.observe = self._sessions.table.observe
         new.kv.entry_term = self.kv.entry_term

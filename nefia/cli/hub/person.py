@@ -48,7 +48,8 @@ _SETTINGS = click.Choice([name.replace("_", "-") for name in get_args(api.Person
 def person() -> None:
     """Set and end the VPN access of people, with all their devices.
 
-    WHO is an id from nefia person list, or a name or subject that only one person has or had.
+    WHO is an id from nefia person list, or a name or subject that one person has, and that
+    nobody else has or had.
     """
 
 

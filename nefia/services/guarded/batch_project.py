@@ -65,7 +65,8 @@ class BatchProject(ComposeService):
         """Compose ends if Docker restarts a container before Compose has seen it restarting.
 
         Docker then knows only the next run, which the guard may have killed since. The exit code
-        of the batch is in Compose's last line.
+        of the batch is in Compose's last line. Its length is lost, so it counts as long enough. A
+        container that always exits at once still fails, since Compose mostly sees the restart.
         """
         if not self._failed.is_set():
             return False

@@ -199,7 +199,7 @@ class HostOrders:
             self._review(record.queue, record.host)
 
     def begin(self) -> None:
-        """Give each host its order, when the level rises to 12 or older tasks are restored."""
+        """Give each host its order, when the level rises to 12, or a restore brings no order."""
         for queue, host in self._index.hosts():
             if not queue.startswith(OWN_QUEUE_PREFIX):
                 self.hosts.put((queue, host), self._derived(queue, host))
