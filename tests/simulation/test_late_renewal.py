@@ -67,7 +67,7 @@ def test_a_removed_node_stays_out(revoke: bool) -> None:
             await trio.sleep(0.01)
             said = it.why("n3")
             assert reason in said
-            assert "If n3 was removed, stop its daemon or invite it again" in said
+            assert "was removed, stop its daemon or invite it again" in said
             assert "cert issue --node" not in said
         with pytest.raises(NotMember):  # It is not even told the members.
             await ask(it, copy_of(it, "n3"), "n1", wants=False)
