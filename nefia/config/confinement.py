@@ -10,6 +10,7 @@ import pwd
 import re
 from collections.abc import Iterable, Iterator
 from pathlib import PurePath
+from typing import TypeGuard
 
 from attrs import evolve
 
@@ -17,7 +18,7 @@ from nefia.api.remarks.confinement import CannotConfine, DataIsNoDirectory, Home
 from nefia.api.remarks.remark import MachineFault
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.service_base import SCRATCH, ServiceBase
-from nefia.config.schema.services import CommandConfig
+from nefia.config.schema.services import CommandConfig, ServiceConfig
 from nefia.config.schema.top_level import Config
 from nefia.linux import landlock
 
@@ -80,6 +81,11 @@ def _open_home(command: CommandConfig) -> Iterator[HomeNotDeclared]:
     is_open = _is_below(home, SCRATCH) and not _is_below(home, OF_KERNEL) and os.path.isdir(home)
     if is_open and not _is_below(home, command.declared.places):
         yield HomeNotDeclared(command.name, account.pw_name, home)
+
+
+def may_have_own_rules(service: ServiceConfig) -> TypeGuard[CommandConfig]:
+    """Return whether `directories_with_own_rule` can find anything. It does not block."""
+    return isinstance(service, CommandConfig) and bool(service.accept_local_data)
 
 
 def directories_with_own_rule(command: CommandConfig) -> list[str]:

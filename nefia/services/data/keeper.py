@@ -26,9 +26,9 @@ from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NefiaError
 from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.config import ServiceConfig
+from nefia.config.confinement import may_have_own_rules
 from nefia.config.data_places import Place, has_places, layout_of
 from nefia.config.kinds import kind_of
-from nefia.config.schema.services import CommandConfig
 from nefia.node.node import Node
 from nefia.node.placement.member_health import DATA, ROLE
 from nefia.services.checks.eligibility import Condition
@@ -198,7 +198,7 @@ class DataKeeper(DataSource):
     async def note_local_directories(self, name: str) -> None:
         self._local_watches.pop(name, None)
         service = self._services.get(name)
-        if isinstance(service, CommandConfig) and service.accept_local_data:
+        if service and may_have_own_rules(service):
             watch = self._local_watches[name] = LocalWatch(service, self._clock, self.disk)
             await watch.first_look()
 
