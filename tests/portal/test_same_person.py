@@ -74,6 +74,14 @@ async def test_two_rows_of_one_list_are_compared_too(web):
 
 
 @pytest.mark.release
+async def test_an_earlier_row_is_a_namesake_of_an_invited_guest(web):
+    admin = await web.admin()
+    assert await invite_list(admin, "Name,Email\nTom,")
+    preview = await preview_of_list(admin, "Name,Email\nTom,tom@example.com\nTom,")
+    assert (await person(web, "Tom"))["id"] in preview.one(id="refused").text
+
+
+@pytest.mark.release
 async def test_a_namesake_is_invited_once_the_administrator_says_so(web):
     admin = await web.admin()
     await invite_list(admin, "Name,Email\nAnn Roe,ann@example.com")

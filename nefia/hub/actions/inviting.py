@@ -19,7 +19,7 @@ from nefia.hub.actions.together import Plan
 from nefia.hub.actions.visit import Visit, check, check_settings
 from nefia.hub.peers.peer_settings import duration_ms
 from nefia.hub.people import comparison, namesakes
-from nefia.hub.people.listing import Roster, known_people, people_called
+from nefia.hub.people.listing import Roster, known_people
 from nefia.hub.people.namesakes import KnownPeople
 from nefia.state.commands import ChangePerson, Step
 from nefia.state.records import Grant, GrantKind, Identity, Person
@@ -65,7 +65,7 @@ class Inviting:
             return await self._hubs.in_thread(lambda: roster.named(first.holder))
         if request.is_namesake:
             return await self._hubs.in_thread(lambda: roster.new_guest(*_typed_names(request)))
-        person, alike = await self._new_guest(request, await known_people(self._hubs))
+        person, alike = self._new_guest(request, await known_people(self._hubs))
         if alike:
             raise namesakes.is_in_doubt(person.name, alike, self._hubs.now())
         return person
@@ -130,7 +130,7 @@ class Inviting:
             secret=many.secret,
         )
         try:
-            person, alike = await self._new_guest(request, known)
+            person, alike = self._new_guest(request, known)
             change = await self._checked_change(visit, request, person)
         except (Conflict, InvalidArgument, Permission) as error:
             return guests.GuestResult(problem=error.message), None
@@ -168,7 +168,7 @@ class Inviting:
             steps[at] = change, self._grants.inviting(invitation, request.valid, visit.grant.hash)
         return steps, warnings
 
-    async def _new_guest(
+    def _new_guest(
         self, request: PortalInvitePerson, known: KnownPeople
     ) -> tuple[Person, list[Person]]:
         """Return the guest, and the known people who may be the same human.
@@ -188,8 +188,7 @@ class Inviting:
             identity
         )
         inherits_group = same.group and not request.person_group
-        called = await people_called(self._hubs, subject)
-        has_namesake = any(each.identity != identity for each in called)
+        has_namesake = any(each.identity != identity for each in known.called(subject))
         if same.identity != identity or has_namesake or inherits_group or not is_only_invited:
             raise namesakes.is_known(name, same, now)
         stored = tunnels.person(identity)

@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from nefia.base.errors import Conflict
 from nefia.base.text import listed
+from nefia.config.tunnel.peer_names import composed
 from nefia.state.records import Identity, Person
 from nefia.state.tunnels import rule
 
@@ -76,6 +77,11 @@ class KnownPeople:
             return Match(identified, [])
         same = exact or [each for each in alike if _spelling(subject) in self._spellings(each)]
         return Match(same[0], []) if same else Match(None, alike)
+
+    def called(self, name: str) -> list[Person]:
+        """Return everybody who has or had exactly this name, also in a list's earlier rows."""
+        alike = self._by_likeness.get(_words(name), ())
+        return [each for each in alike if composed(name) in map(composed, each.all_names)]
 
     def _is_active(self, person: Person) -> bool:
         return rule.standing(person, self._now) == "active"
