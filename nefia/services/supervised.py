@@ -13,6 +13,10 @@ from nefia.services.phases import Phase
 from nefia.state.cluster.placement import AUTO_FAILURES
 
 
+def check_says(error: str) -> str:
+    return f"its check says: {error}"
+
+
 @define(eq=False, slots=False)
 class Supervised:
     """A service with its phase on this node. Only the supervisor changes it."""
@@ -113,7 +117,7 @@ class Supervised:
         if self.phase is Phase.STARTING and self.awaits_migration:
             return MIGRATE_RUNS
         if self.phase is Phase.STARTING and self.check_error:
-            return f"its check says: {self.check_error}"
+            return check_says(self.check_error)
         return self.service.unready_part() if isinstance(self.service, StartsInParts) else ""
 
     @property

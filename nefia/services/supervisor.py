@@ -57,7 +57,7 @@ from nefia.services.interface import (
 from nefia.services.kinds import kind_of
 from nefia.services.phases import OPERATOR_RESTARTS, OPERATOR_STOPS, Event, Phase
 from nefia.services.start_order import StartOrder
-from nefia.services.supervised import Supervised
+from nefia.services.supervised import Supervised, check_says
 from nefia.state.cluster.placement import AUTO_FAILURES
 
 FIRST_RETRY_SECONDS = 0.5
@@ -206,7 +206,7 @@ class Supervisor:
         if not error:
             return Event.READY
         if each.check_error:
-            error += f"; its check says: {each.check_error}"
+            error += f"; {check_says(each.check_error)}"
         return await self._end_failed_start(each, error)
 
     async def _while_data_stays(self, each: Supervised, step: Callable[[], Awaitable[str]]) -> str:

@@ -69,7 +69,7 @@ from nefia.services.interface import (
 )
 from nefia.services.kinds import kind_of
 from nefia.services.reports import Reports
-from nefia.services.supervised import Supervised
+from nefia.services.supervised import Supervised, check_says
 from nefia.services.supervisor import Supervisor
 from nefia.services.tenure_deadlines import TenureDeadlines
 from nefia.services.tenure_state import TenureState
@@ -732,7 +732,7 @@ class TenureManager(LeaderServices):
                     each.kind, kind_of(config).fences, each.detail, FencingSupport(), self._budget
                 )
             if each.state == "running" and (error := self._health.check_error(each.name)):
-                each.waits_for = f"its check says: {error}"
+                each.waits_for = check_says(error)
             if self._turn.waits_for and each.state != "running":
                 each.error = self._turn.waits_for
             if self._guard is not None and each.name in unfenced:
