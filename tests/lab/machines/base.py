@@ -17,7 +17,8 @@ from tests.lab.node import Node
 from tests.opened import Opened
 from tests.waiting import SLOWDOWN
 
-COMMAND_SECONDS = 180.0 * SLOWDOWN
+COMMAND_SECONDS = 600.0 * SLOWDOWN
+"""It only ends a hang. On busy cores, `scripts/install` on three machines takes minutes."""
 
 
 @frozen
