@@ -16,7 +16,6 @@ from tests.alerts.servers import WebServer, tls_of
 from tests.hub.wg_easy import data
 from tests.lab import first_hub
 from tests.lab.company import CA_IP, NAME, SERVER, Company
-from tests.lab.first_hub import answer_setup
 from tests.lab.hosts import needs
 from tests.lab.machines.container import INSIDE
 from tests.lab.machines.docker import DockerMachine
@@ -42,8 +41,6 @@ from tests.trials.host_record import Phase
 
 pytestmark = [pytest.mark.machines, needs("mmdebstrap", "pebble", "curl")]
 
-HARMFUL_RELEASE = "7d08af8"
-"""It deletes a machine's own wg0, and ends Docker's firewall."""
 ADD_ALERTS = "docker exec -i nefia nefia alerts add"
 WG_EASY_PAGE = "docs/start/from-wg-easy.md"
 WG_EASY = (
@@ -82,10 +79,6 @@ def image() -> Iterator[Image]:
 @pytest.fixture(scope="module")
 def old_image(release: str) -> Iterator[Image]:
     with built(release) as image:
-        if release == HARMFUL_RELEASE:
-            # It would build at each start, and needs an engine with CAP_SYS_RESOURCE.
-            file = image.checkout / "compose.yaml"
-            file.write_text(re.sub(r".*(oom_score_adj|pull_policy).*\n", "", file.read_text()))
         yield image
 
 
@@ -276,19 +269,19 @@ def test_an_upgrade_loses_no_connection(company: Company, old_image, image, time
         around.check(f"the {event.__name__}", tunnel="wg0")
 
 
-@pytest.mark.parametrize("release", [HARMFUL_RELEASE], scope="module")
-def test_the_check_of_hosts_finds_the_harm_that_0_5_0_does(old_image):
+def test_the_check_of_hosts_finds_harm(image):
+    """As 0.5.0 did, the test deletes the machine's own wg0, and ends Docker's firewall."""
     with company_of(DockerMachine, count=1) as company:
         [node] = company.site.machines
-        around = start_on_busy_hosts(company.site, old_image)
-        trust_pebble(company, node)
-        answer_setup(company, node, page.SETUP, dialogue_of(old_image))
-        found = around.violations("wg0")
+        around = start_on_busy_hosts(company.site, image)
+        around.check("the start")
+
+        node.type("ip link delete wg0")
+        found = around.violations("wg1")
         assert "node-1: the way from the administrator into wg0 has closed" in found
 
-        node.type("docker compose down")
-        reboot(company, node, has_successor=False)
-        found = around.violations("wg0")
+        node.type("nft flush ruleset")
+        found = around.violations("wg1")
         assert "node-1: the way from a neighbour to a container has opened" in found
 
 
