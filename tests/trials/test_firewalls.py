@@ -227,7 +227,7 @@ def test_clients_get_through(
     found["started after the hub"] = seconds_to_server(hub)
     assert connects(hub.remote, HUB_IN_TUNNEL, OPEN)
     assert connects(hub.remote, HUB_IN_TUNNEL, CLOSED) != firewall.guards_hub
-    assert routes_for_strangers(hub, server, leader) == (name == "nftables")
+    assert not routes_for_strangers(hub, server, leader)
     leader.type(firewall.reload)
     found["reloaded"] = seconds_to_server(hub)
     assert site.healthy() is leader
@@ -242,9 +242,10 @@ def test_clients_get_through(
     transfer = partial(faults.switchover, to=successor)
     found["switchover"] = move(hub, name, transfer, before[leader])
 
-    successor.type(f"nefia service stop wg0; {firewall.stop}; {firewall.start}")
-    successor.type("nefia service start wg0")
-    found["started before the hub"] = seconds_to_server(hub)
+    with hub.client.away(because="the operator stops the tunnel"):
+        successor.type(f"nefia service stop wg0; {firewall.stop}; {firewall.start}")
+        successor.type("nefia service start wg0")
+        found["started before the hub"] = seconds_to_server(hub)
     restrict(hub, name, firewall)
     if name == "firewalld":
         with hub.client.away(because="the operator's zones block its pings"):
