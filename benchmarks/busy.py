@@ -34,14 +34,12 @@ from benchmarks.virtual_ip import (
     side_by_side,
     summary,
 )
-from tests import ROOT
 from tests.lab.machines.base import Kind
-from tests.lab.machines.images import image_of_checkout
+from tests.lab.machines.images import image_of
 from tests.lab.machines.nspawn import nspawn
 from tests.lab.procedures import YAML, add_peers, own_config
 from tests.processes import state_of
 from tests.releases import RELEASES
-from tests.releases.installed import export
 from tests.waiting import until
 
 FAULTS = {"switchover": "switchover", "kill": "`kill -9`", "vanish": "power loss"}
@@ -55,8 +53,7 @@ class UnderUnits(Nefia):
     """The benchmark restarts a killed daemon, in place of systemd."""
 
     def kind(self) -> Kind:
-        source = export(self._release, self._directory / "source") if self._release else ROOT
-        return nspawn(image_of_checkout(DEBIAN, self._directory, source))
+        return nspawn(image_of(DEBIAN, self._directory, self._release))
 
     def start(self) -> None:
         for each in self.site.machines:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.lab.company import Company
-from tests.lab.machines.images import image_of_checkout, image_of_release, scratch
+from tests.lab.machines.images import image_of, scratch
 from tests.lab.machines.nspawn import nspawn
 from tests.lab.procedures import MANUAL, VIRTUAL_IP
 from tests.lab.site import Site
@@ -35,10 +35,7 @@ def disks() -> Iterator[Path]:
 def image(debian: str, pytestconfig: pytest.Config) -> Iterator[Path]:
     """Debian with this checkout installed. A module overrides this to boot something else."""
     with scratch() as directory:
-        if commit := pytestconfig.option.release:
-            yield image_of_release(debian, directory, commit)
-        else:
-            yield image_of_checkout(debian, directory)
+        yield image_of(debian, directory, pytestconfig.option.release)
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from tests import ROOT
 from tests.lab import faults
 from tests.lab.daemon import PATIENT
 from tests.lab.hosts import Host
-from tests.lab.machines.images import image_of_checkout, with_packages
+from tests.lab.machines.images import image_of, with_packages
 from tests.lab.machines.nspawn import NspawnMachine
 from tests.lab.procedures import VIRTUAL_IP, YAML, first_config
 from tests.lab.site import Site
@@ -54,10 +54,10 @@ SETUP = (
 )
 
 
-def image_with_docker(debian: str, directory: Path, checkout: Path = ROOT) -> Path:
-    """Return the image for a `GuestHub`. It has the nefia of `checkout`."""
+def image_with_docker(debian: str, directory: Path, commit: str | None = None) -> Path:
+    """Return the image for a `GuestHub`. It has the nefia of `commit`, or of this checkout."""
     docker = with_packages(debian, "firewalls", INSTALL)
-    nefia = image_of_checkout(debian, directory, checkout)
+    nefia = image_of(debian, directory, commit)
     # Docker's layer hides the package's entry in dpkg's database.
     both = directory / "both"
     (both / DPKG_STATUS).parent.mkdir(parents=True)

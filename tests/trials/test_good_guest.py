@@ -2,12 +2,10 @@
 
 import pytest
 
-from tests import ROOT
 from tests.lab.machines.nspawn import nspawn
 from tests.lab.procedures import MANUAL
 from tests.lab.site import Site
 from tests.releases import RELEASES
-from tests.releases.installed import export
 from tests.trials.good_guest import GuestHub, image_with_docker
 from tests.trials.host_record import Phase
 
@@ -15,8 +13,7 @@ from tests.trials.host_record import Phase
 @pytest.mark.parametrize("release", [pytest.param(None, id="fresh"), RELEASES[-1]])
 def test_a_hubs_whole_life_leaves_its_hosts_as_they_were(debian, disks, release):
     """A `release` sets the hub up, and is then upgraded."""
-    first = export(release, disks / release) if release else ROOT
-    image = image_with_docker(debian, disks, first)
+    image = image_with_docker(debian, disks, release)
     with Site(disks, nspawn(image), count=0, network=MANUAL) as site:
         hub = GuestHub(site)
         hub.set_up()

@@ -43,8 +43,23 @@ def scratch() -> Iterator[Path]:
         yield Path(name)
 
 
-def image_of_checkout(release: str, directory: Path, checkout: Path = ROOT) -> Path:
+def image_of_checkout(release: str, directory: Path) -> Path:
     """Return the layers for `nspawn`. Later edits of the checkout do not change them."""
+    return _image_with(release, directory, ROOT)
+
+
+def image_of(release: str, directory: Path, commit: str | None) -> Path:
+    """As `image_of_checkout`. A `commit` brings its program, its units and its libraries."""
+    if commit is None:
+        return image_of_checkout(release, directory)
+    image = _image_with(release, directory, export(commit, directory / "source"))
+    [installed] = install(commit).parent.glob("lib/*/site-packages")
+    [libraries] = directory.glob("checkout.above/usr/lib/nefia/lib/*/site-packages")
+    shutil.copytree(installed, libraries, dirs_exist_ok=True)
+    return image
+
+
+def _image_with(release: str, directory: Path, checkout: Path) -> Path:
     base = base_image(release)
     below = f"{package_layer(base)}:{_downloaded(base)}:{base}"
     root = directory / "checkout"
@@ -58,15 +73,6 @@ def image_of_checkout(release: str, directory: Path, checkout: Path = ROOT) -> P
             text = unit.read_text().replace("/usr/local/bin/", "/usr/bin/")
             (root / "lib/systemd/system" / unit.name).write_text(text)
     return Path(f"{root.with_suffix('.above')}:{below}")
-
-
-def image_of_release(release: str, directory: Path, commit: str) -> Path:
-    """As `image_of_checkout`, with the program, the units and the libraries of an earlier nefia."""
-    image = image_of_checkout(release, directory, export(commit, directory / "source"))
-    [installed] = install(commit).parent.glob("lib/*/site-packages")
-    [libraries] = directory.glob("checkout.above/usr/lib/nefia/lib/*/site-packages")
-    shutil.copytree(installed, libraries, dirs_exist_ok=True)
-    return image
 
 
 def with_packages(release: str, name: str, command: str) -> Path:
