@@ -73,7 +73,7 @@ def describe_stops(services: Sequence[ServiceConfig]) -> str:
     seconds = {each.name: planned_stop_seconds(each) for each in services}
     parts = ", ".join(f"{name} {format_duration(each)}" for name, each in seconds.items())
     total = format_duration(sum(seconds.values()))
-    text = f"The services' stops can hold up a switchover for {total} ({parts})."
+    text = f"The services' stops hold up a switchover for at most {total} ({parts})."
     if any(each.own_stop_seconds for each in services if not isinstance(each, CommandConfig)):
         text += " A shorter limit in a unit or a Compose file ends its stop sooner."
     if any(each.is_worker for each in services):

@@ -89,7 +89,7 @@ def test_each_file_that_others_can_change_is_named_with_the_remedy(
     """All files are reported at once, and running the suggested commands fixes them."""
     check = files.daemon.cli("config", "check")
     assert check.returncode == 0
-    assert check.stderr == "The services' stops can hold up a switchover for 10s (h 10s).\n"
+    assert check.stderr == "The services' stops hold up a switchover for at most 10s (h 10s).\n"
     keys = {
         files.daemon.config: "",
         files.daemon.state_dir: " state_dir:",

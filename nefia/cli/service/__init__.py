@@ -76,7 +76,7 @@ def list_(setup: Setup) -> None:
         line("")
         show_table(["JOB", "SCHEDULE", "ZONE", "LAST", "OUTCOME", "TASK", "NEXT"], jobs)
     if is_wide and (seconds := stop_seconds(answer.result.services)):
-        note(f"The services' stops can hold up a switchover for {format_duration(seconds)}.")
+        note(f"The services' stops hold up a switchover for at most {format_duration(seconds)}.")
     for each in answer.result.services:
         if each.detail and each.detail.warning:
             note(f"Warning about {each.name}: {each.detail.warning}.")
