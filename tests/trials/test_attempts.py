@@ -44,6 +44,8 @@ until [ -s "$NOTES" ]; do sleep 0.1; done
 {then}
 """
 """Only the first attempt is the subject. A later one shows when it has begun."""
+ON_MACHINE = "/var/lib/jobs"
+IN_CONTAINER = "/data/jobs"
 ENDLESS = 3000
 LEASE_SECONDS = 8
 FREEZE_SECONDS = LEASE_SECONDS + 3
@@ -52,12 +54,13 @@ QUIET_SECONDS = 2.0
 """Work that has made no note for this long is gone."""
 
 
-def services() -> str:
+def services(directory: str) -> str:
     def worker(queue: str, *options: str) -> dict[str, object]:
         run = ["nefia", "queue", "work", f"--queue={queue}", f"--concurrency={2 * len(SCRIPTS)}"]
         run += ["--raw", f"--lease={LEASE_SECONDS}s", "--retry-after=0", *options]
         run += ["--", "sh", "-c", 'eval "$(cat)"']
-        return {"name": queue, "kind": "command", "run": run, "stop_timeout": "1s"}
+        keys = {"run": run, "stop_timeout": "1s", "accept_local_data": [directory]}
+        return {"name": queue, "kind": "command", **keys}
 
     return f"services: {json.dumps([worker('jobs'), worker('limited', '--time-limit=6s')])}\n"
 
@@ -74,7 +77,7 @@ class Jobs:
         self._prefix = prefix.split()
         self._seen_from_here = [each.socket.parent.with_name("jobs") for each in site.machines]
         for each in self._seen_from_here:
-            each.mkdir()
+            each.mkdir(exist_ok=True)  # On the leader, the workers have made it.
             (each / "work").write_text(WORK)
 
     def begin(self, then: str = "sleep 1000", queue: str = "jobs") -> Machine:
@@ -130,7 +133,7 @@ def form_in_containers(site: Site, raft: dict[str, str]) -> None:
         docker_hub.load(image, *site.machines)
     for machine in site.machines:
         containers.start(machine)
-        machine.config.write_text(own_config(machine, raft) + services())
+        machine.config.write_text(own_config(machine, raft) + services(IN_CONTAINER))
         machine.type("docker restart nefia")
         machine.wait_ready()
     site.machines[0].ok("cluster", "init")
@@ -141,14 +144,14 @@ def form_in_containers(site: Site, raft: dict[str, str]) -> None:
 def jobs(request, debian, timeouts) -> Iterator[Jobs]:
     if request.param == "units":
         with formed(debian, request.getfixturevalue("image"), timeouts) as site:
-            append(site.machines[0], services())
+            append(site.machines[0], services(ON_MACHINE))
             site.machines[0].type(PUSH)
             site.healthy()
-            yield Jobs(site, "/var/lib/jobs")
+            yield Jobs(site, ON_MACHINE)
     else:
         with scratch() as directory, Site(directory, DockerMachine) as site:
             form_in_containers(site, timeouts)
-            yield Jobs(site, "/data/jobs", INSIDE)
+            yield Jobs(site, IN_CONTAINER, INSIDE)
 
 
 def test_a_success_leaves_only_detached_work_which_ends_with_the_service(jobs: Jobs):
