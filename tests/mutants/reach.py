@@ -166,10 +166,28 @@ class _Limiter:
         items[:] = [by_id[test] for test in self._limits if test in by_id]
 
     def pytest_runtest_logstart(self, nodeid: str) -> None:
+        _limit_memory()
         signal.setitimer(signal.ITIMER_PROF, self._limits[nodeid])
 
     def pytest_runtest_logfinish(self) -> None:
         signal.setitimer(signal.ITIMER_PROF, 0)
+
+
+def _limit(kind: int, size_bytes: int) -> None:
+    resource.setrlimit(kind, (size_bytes, resource.getrlimit(kind)[1]))
+
+
+def _limit_memory() -> None:
+    """Allow `MAX_BYTES` besides the memory that is only reserved so far.
+
+    An ended thread keeps its stack of 8 MiB until its object is collected. The tests of the storage
+    reserve several GiB that way, and under a fixed limit they would fail without any mutant.
+    """
+    pages = Path("/proc/self/statm").read_text().split()
+    resident_pages = int(pages[1])
+    data_pages = int(pages[5])
+    reserved_bytes = max(0, data_pages - resident_pages) * resource.getpagesize()
+    _limit(resource.RLIMIT_DATA, MAX_BYTES + reserved_bytes)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -179,10 +197,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.hookimpl(tryfirst=True)  # before conftest.py imports the mutant
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
-    for kind in (resource.RLIMIT_DATA, resource.RLIMIT_FSIZE):
-        resource.setrlimit(kind, (MAX_BYTES, resource.getrlimit(kind)[1]))
+    # A test that needs a larger file has to fail in the recording too, so that it is left out.
+    _limit(resource.RLIMIT_FSIZE, MAX_BYTES)
     options = early_config.known_args_namespace
     if options.record_reach:
         early_config.pluginmanager.register(_Recorder(options.record_reach))
     if options.limits:
+        _limit_memory()
         early_config.pluginmanager.register(_Limiter(options.limits))

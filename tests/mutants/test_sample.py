@@ -150,3 +150,24 @@ def test_the_outcome_of_a_mutant(tmp_path, monkeypatch, old, new, outcome):
     known = [Reach("test_it.py::test_it", True, 0.0, reached)]
     result = sample.judge(Tree(tmp_path), 1, Edit("", FILE, old, new), known, seconds=5)
     assert (result.outcome, result.detail if outcome == sample.KILLED else "") == (outcome, "")
+
+
+RESERVES = f"""import mmap
+kept = []
+def reserve(share):
+    kept.append(mmap.mmap(-1, int(share * {reach.MAX_BYTES}), mmap.MAP_PRIVATE))
+def test_first():
+    reserve(0.6)
+def test_second():
+    reserve(0.6)
+def test_greedy():
+    reserve(1.1)
+"""
+
+
+@pytest.mark.release
+def test_what_earlier_tests_have_only_reserved_does_not_count_as_memory(tmp_path):
+    (tmp_path / "test_it.py").write_text(RESERVES)
+    names = ("first", "second", "greedy")
+    tests = [Reach(f"test_it.py::test_{name}", True, 0.1, frozenset()) for name in names]
+    assert sample.run_tests(Tree(tmp_path), tests).test == "test_it.py::test_greedy"
