@@ -110,6 +110,8 @@ async def test_a_snapshot_covers_the_start_of_a_gap_and_a_third_node_fills_the_r
     await stop_all(cluster)
     cluster.disks["n1"].spoil(index - 4, index + 2)
     cluster.disks["n2"].spoil(index + 1, index + 9)
+    await cluster.start("n3")
+    await trio.sleep(2)  # Otherwise n3 would copy the last entries at its start, and could lead.
     await repaired(cluster, 19, *ALL)
 
 
