@@ -110,13 +110,15 @@ async def test_a_result_is_sent_while_a_claim_waits(daemon, monkeypatch):
 @pytest.mark.landing(first=1)
 @in_both_loops
 async def test_results_that_exceed_one_request_are_all_stored(daemon):
+    begun = []
+
     async def do(task, lease):
+        begun.append(task.id)
         return "x" * 200_000
 
     daemon.push(range(12))
     async with working(daemon, do, concurrency=12):
-        await soon(lambda: daemon.driver.machine.ready("", "") == 0, "all are claimed")
-        await anyio.wait_all_tasks_blocked()
+        await soon(lambda: len(begun) == 12, "all have begun")
     tasks = [daemon.driver.machine.get_task(str(number)) for number in range(1, 13)]
     assert {(task.state.value, len(task.result)) for task in tasks} == {("done", 200_002)}
 
