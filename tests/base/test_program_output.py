@@ -35,6 +35,7 @@ CASES = {
         "Error: Cannot find module 'pg'; Node.js v26.15.1",
     ),
     "an old error": ("error: retrying\n" + BANNER, "loading module 199"),
+    "an old error after a banner": (BANNER + "error: retrying\n" + BANNER, "loading module 199"),
     "bytes that are not UTF-8": (b"one\r\nerror: caf\xe9\r\n", "error: caf\ufffd"),
 }
 

@@ -139,6 +139,18 @@ def test_a_transfer_waits_for_as_long_as_the_services_may_need_to_stop(tmp_path,
     assert (result.exit_code, result.stderr) == (0, "The services may take up to 10m to stop.\n")
 
 
+def test_a_drain_waits_for_as_long_as_the_services_may_need_to_stop(tmp_path, monkeypatch):
+    def drain_after_a_job(request):
+        time.sleep(0.05)
+        return {"changed": True}
+
+    monkeypatch.setattr("nefia.cli.framework.SLOW_SECONDS", 0.001)
+    monkeypatch.setattr("nefia.cli.cluster.switchover.SLOW_SECONDS", 0.001)
+    listed = {"node_id": "node-1", "services": [{"name": "report", "stop_timeout_ms": 600_000}]}
+    with FakeDaemon(tmp_path, service_list=listed, drain=drain_after_a_job):
+        assert run("cluster", "drain", "node-1").exit_code == 0
+
+
 @pytest.mark.release
 @pytest.mark.parametrize(
     ("level", "leader", "looks"), [(11, "node-1", 3), (11, "node-2", 1), (12, "node-1", 0)]

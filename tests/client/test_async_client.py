@@ -88,6 +88,13 @@ def test_no_event_loop_is_imported_but_the_programs_own(client, daemon, program,
 
 
 @in_both_loops
+async def test_any_action_can_be_called_by_its_name(client, daemon):
+    answer = await client.call("queue_push", payload=7)
+    assert answer["task"]["payload"] == 7
+    assert payloads(daemon) == [7]
+
+
+@in_both_loops
 async def test_concurrent_pushes_are_written_together(client, listener):
     def serve():
         with greeted(listener) as connection:

@@ -264,6 +264,7 @@ class TestTheFirstAccept:
         else:
             await site.n1.accept(ROWS)
             assert site.holders() == {ROWS: "n1"}
+        assert trio.current_time() - has_log_at < 0.5, "the operator waits no longer than needed"
 
     async def test_a_node_that_never_gets_the_log_is_not_believed(self, site):
         async def refuse(peer, request):

@@ -155,6 +155,22 @@ class TestAUnitThatOnlySaves:
         self.writes.starts({"unit": "corrected"})
         assert await self.found() == []
 
+    async def test_a_disk_that_hangs_takes_only_one_thread(self, monkeypatch):
+        threads = []
+
+        async def hang(function, *_, limiter, **__):
+            async with limiter or trio.to_thread.current_default_thread_limiter():
+                threads.append(function)
+                await trio.sleep_forever()
+
+        monkeypatch.setattr("trio.to_thread.run_sync", hang)
+        self.writes.starts({"unit": "first"})
+        with trio.move_on_after(1):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self.writes.look_now)
+                nursery.start_soon(self.writes.needs_a_stop)
+        assert len(threads) == 1
+
     async def test_a_crash_shows_nothing(self):
         self.writes.starts({"unit": "first"})
         self.writes.has_ended(is_clean=False)

@@ -343,6 +343,18 @@ def test_a_redone_failure_passes_its_mark_on_and_loses_it_in_a_retry():
     assert not driver.machine.is_redone(older)
 
 
+def test_the_mark_of_a_redone_failure_counts_the_same_in_every_release():
+    """Nodes that counted it differently would evict different tasks."""
+
+    def used_after_success(payload):
+        driver = state()
+        run(driver, FAILED_COMMAND, b"1")
+        driver.do(c.RemoveTasks((run(driver, b"null", payload).id,)))
+        return used(driver)
+
+    assert used_after_success(b"1") - used_after_success(b"2") == 256
+
+
 def test_below_level_12_no_failure_is_marked():
     driver = state(level=SAFE_DEFAULTS_LEVEL)
     failure = run(driver, FAILED_COMMAND)

@@ -10,11 +10,12 @@ from jsonschema import Draft202012Validator
 from mcp.client import Client
 from mcp.shared.exceptions import MCPError
 from mcp_types import INVALID_PARAMS, CallToolResult, TextContent, Tool
-from msgspec import to_builtins
+from msgspec import convert, to_builtins
 
 from nefia.api.cluster import Init, ServiceRestart
 from nefia.api.conditions import Condition
 from nefia.api.losses import Loss, require_accepted
+from nefia.api.queue import OneTask
 from nefia.base.errors import (
     Conflict,
     Internal,
@@ -32,6 +33,7 @@ from nefia.base.errors import (
 )
 from nefia.cli.framework import Setup
 from nefia.cli.mcp.models import NOTICE
+from nefia.cli.mcp.reports import finding_of
 from nefia.cli.mcp.server import Server, build
 from nefia.cli.mcp.tools import TOOLS, DaemonGateway, ToolNames
 from nefia.client.admin_client import Answer
@@ -539,3 +541,13 @@ def test_a_change_names_mcp_to_the_daemon(tmp_path) -> None:
     with FakeDaemon(tmp_path, service_restart={}, identify={}) as daemon:
         setup.answer(ServiceRestart("vpn"))
     assert [each.action for each in daemon.requests] == ["identify", "service_restart"]
+
+
+@pytest.mark.parametrize(("exit_code", "state"), [(0, "succeeded"), (1, "failed")])
+def test_an_exit_code_decides_the_state_and_needs_no_detail(exit_code: int, state: str) -> None:
+    result = {"exit_code": exit_code, "output": "", "omitted_bytes": 0}
+    task = TASK | {"state": "done", "result": result, "finished_at": TASK["updated_at"]}
+    finding = finding_of(convert({"task": task}, OneTask))
+    assert finding.state == state
+    assert finding.exit_code == exit_code
+    assert not finding.detail

@@ -4,6 +4,7 @@ import pytest
 
 from nefia.admin.actions import context
 from nefia.base.errors import Conflict, LossNotAccepted
+from nefia.state.records import Identity
 from nefia.state.restore import encode_step, steps
 from tests.hub.actions.authenticator import Authenticator
 from tests.hub.actions.dns_stubs import OLD
@@ -134,6 +135,15 @@ async def test_only_the_first_rule_is_held_up(office):
     await restrict(office)
     await with_staff(office)
     await office.tunnel("access_allow", **FOR_GUESTS, accept=[])
+
+
+async def test_somebody_who_has_moved_away_but_has_a_device_is_a_separate_person(office):
+    await with_bob(office)
+    await office.ask("person_move", **MOVE, accept=[])
+    await office.tunnel("add", name="desk", public_key=new_key())
+    await office.assign_as_0_10("desk", Identity(ISSUER, "bob"))
+    back = MOVE | {"subject": "robert", "new_subject": "bob"}
+    assert "separate_person" in await refusal_of(office, "person_move", **back, accept=[])
 
 
 async def test_a_person_can_move_back_without_a_loss(office):
