@@ -253,7 +253,7 @@ def test_the_nightly_backup_is_watched_and_restores_a_lost_site(
 
     leader.type(SET_AGE.replace("26h", "50s"))
     store.lose_disk()
-    assert "[backup_overdue]" in inboxes.mails_until("no complete backup", 0)[-1].text
+    assert "[backup_overdue]" in inboxes.mails_until("backup is overdue", 0)[-1].text
     leader.type("nefia cluster backups && nefia cluster status --check")
     store.repair()
     inboxes.mails_until("all clear", 0)
