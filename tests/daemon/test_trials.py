@@ -55,6 +55,7 @@ async def test_a_bad_version_undoes_itself_and_harms_no_other_service(behaviour)
         failed = await site.deploy(standby, f"{behaviour} 2")
         assert failed.exit_code == EXIT_REVERTED
         assert "nefia config diff 1 2" in failed.output
+        assert "nefia service logs web" in failed.output
         assert site.serving() == FIRST
         assert await site.results(standby) == {1: "good", 2: "failed", 3: "good"}
         assert [life.service for life in site.lives.lives].count("dns") == 1

@@ -28,7 +28,6 @@ PROGRESS_SECONDS = 2.0
 NO_LEADER_SECONDS = 120.0
 """How long the command waits for a leader or for its own daemon, as during a failover."""
 OLDER_MEMBER = "a member runs an older nefia, which knows no trials"
-_LOGS_HINT = "nefia service logs has the service's output"
 
 
 def known_trials(
@@ -79,18 +78,22 @@ def report_failure(setup: Setup, trial: VersionTrial, *, changed: bool = True) -
     """Raise Reverted if the last good version serves again, and otherwise ServiceFailed."""
     version = trial.version
     failure = f"version {version} has failed: {trial.error.removesuffix('.')}"
+    name = trial.services[0] if len(trial.services) == 1 else "NAME"
+    logs = f"nefia service logs {name} has the service's output"
     if trial.reverted_to is None:
         raise ServiceFailed(
             f"{failure}.\nIt stays in force, since {trial.stays_because}",
             changed=changed,
-            hint=f"{_LOGS_HINT}. Correct it and push again, or run nefia config rollback",
+            hint=f"{logs}. Correct it and push again, or run nefia config rollback",
         )
     failure += f".\nVersion {version + 1} has put the files of version {trial.reverted_to} back"
     hint = (
-        f"{_LOGS_HINT}, and nefia config diff {trial.reverted_to} {version} shows the changes, "
+        f"{logs}, and nefia config diff {trial.reverted_to} {version} shows the changes, "
         "which this node's files no longer have. Correct them, and push them again"
     )
-    if not changed:
+    if changed:
+        note(f"Version {version} has failed, so version {version + 1} takes it back.")
+    else:
         hint += ". To push this node's files as they are, add --force"
     fallback = _await_verdict(setup, version + 1)
     if fallback and fallback.state in SERVED:
