@@ -60,7 +60,7 @@ def fetched(hub: ManualHub, machine: NspawnMachine, path: str, *options: str) ->
 
 def test_a_printed_secret_is_masked_everywhere(site: Site, hub: ManualHub):
     """A hook and an `exec` print their token. A witness stores the history too."""
-    site.machines[0].type(how_to_make_secret(Path("/etc/nefia/reactor-token")))
+    site.add_machine().type(how_to_make_secret(Path("/etc/nefia/reactor-token")))
     first, second = hub.form(PATIENT, SERVICES + TALKATIVE, count=2)
     join(first, witness := site.add_machine(), "--witness")
     lead_with(site, first)
@@ -103,7 +103,7 @@ def test_no_secret_outlasts_a_purge(site: Site, hub: ManualHub):
     first.type(PUSH)
     append(first, "# An edit that the next push overwrites.\n", HAPROXY)
     edit(second, TOKEN, TOKEN[::-1])
-    second.type(PUSH)
+    second.type(f"{PUSH} --force")
     await_page(hub, pages[1])
     second.type(rotate_line(site))
     told = first.type("nefia cert operator-key --replace")
