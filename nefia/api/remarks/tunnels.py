@@ -98,12 +98,12 @@ class NatMissing(TunnelWarning, tag="tunnel_lacks_nat"):
 
 
 class SourceMissing(TunnelWarning, tag="tunnel_source_missing"):
-    """Clients use an IP version for which `source` has no address, and may miss a failover."""
+    """Clients use an IP version for which `source` has no address, and may be cut off."""
 
-    headline = "{service}: idle IPv{ip_version} clients may not follow a failover"
+    headline = "{service}: IPv{ip_version} clients may be cut off"
     says = (
-        "{service}: its source has no IPv{ip_version} address, so idle clients that use "
-        "IPv{ip_version} ({peers}) may not follow a failover"
+        "{service}: its source has no IPv{ip_version} address, so clients that use "
+        "IPv{ip_version} ({peers}) may not connect, or not follow a failover"
     )
     step = "make the tunnel's `source` a list with a virtual IP of each IP version"
     scope = "cluster"

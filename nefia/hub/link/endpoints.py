@@ -86,7 +86,8 @@ def missing_source(
     """Warn of clients that a new hub would call from another address than the one they dial.
 
     A hub without any `source` has its address moved in another way. A peer with a configured
-    endpoint expects calls from anywhere.
+    endpoint expects calls from anywhere. A client counts even without a handshake, since some
+    versions of wireguard-go answer it from the wrong address too.
     """
     if len(config.sources) != 1:
         return
@@ -94,7 +95,7 @@ def missing_source(
     names = [
         peers[key].name
         for key, status in heard.items()
-        if status.latest_handshake and _is_ipv6(status.endpoint) == lacks_ipv6
+        if status.endpoint and _is_ipv6(status.endpoint) == lacks_ipv6
         if key in peers and not peers[key].endpoint
     ]
     if names:

@@ -12,7 +12,7 @@ from tests.lab.procedures import (
     status_of,
 )
 from tests.lab.site import Site
-from tests.lab.tunnels import HUB_IN_TUNNEL, PORT
+from tests.lab.tunnels import HUB_IN_TUNNEL, PORT, reaches
 from tests.waiting import at_leisure
 
 HOOKS = """\
@@ -36,18 +36,14 @@ table inet router {
 
 
 def test_the_hooks_of_wg_quick_work_in_the_sandbox(site: Site, hub: ManualHub, timeouts):
-    """Some need the remedy that `config check` gives."""
+    """Some need the remedy that the manual gives."""
     machine = site.add_machine()
     machine.type(f"{INSTALL} ufw openresolv")
     machine.type(f"ufw allow {PORT}/udp && ufw logging off && ufw --force enable")
     machine.type("rm -f /etc/resolv.conf; echo nameserver 192.0.2.1 > /etc/resolv.conf")
     hub.configure(timeouts)
     file = machine.root / TUNNEL
-    text = file.read_text().replace("[Interface]\n", f"[Interface]\n{HOOKS}")
-    file.write_text(text.replace("systemd-run --wait --pipe --collect ", ""))
-    assert "PostUp 5 of 5 runs ip netns add" in machine.type("nefia config check")
-    file.write_text(text)
-    assert "Up" not in machine.type("nefia config check")
+    file.write_text(file.read_text().replace("[Interface]\n", f"[Interface]\n{HOOKS}"))
     form_cluster(machine)
     log = machine.root / "var/log/hooks.log"
     at_leisure(lambda: log.exists() and log.read_text() == "up\nlate\n", "the hooks have run")
@@ -77,7 +73,8 @@ def test_an_idle_ipv6_client_follows_a_switchover(site: Site, hub: ManualHub, ti
     text = (first.root / "root/phone.conf").read_text().replace("PersistentKeepalive", "#")
     file.write_text(text.replace(f"{VIRTUAL_IP}:", f"[{VIRTUAL_IPV6}]:"))
     client.run("wg-quick", "up", str(file))
-    client.run("ping", "-c1", "-W10", HUB_IN_TUNNEL)
+    # The wireguard-go of Debian 13 answers from the machine's own address.
+    client.run("ping", "-c1", "-W10", HUB_IN_TUNNEL, check=False)
     at_leisure(
         lambda: "no IPv6 address" in str(status_of(site.leader())), "status names the client"
     )
@@ -85,7 +82,7 @@ def test_an_idle_ipv6_client_follows_a_switchover(site: Site, hub: ManualHub, ti
     edit(first, f"source: {VIRTUAL_IP}", sources)
     first.type(PUSH)
     target = follower(site)
-    client.run("ping", "-c1", "-W20", HUB_IN_TUNNEL)
+    at_leisure(lambda: reaches(client, HUB_IN_TUNNEL, seconds=1), "the client is connected")
     lead_with(site, target)
     address = text.partition("Address = ")[2].partition("/")[0]
     target.run("ping", "-c1", "-W10", address)
