@@ -12,7 +12,7 @@ V4, V6 = "192.0.2.10", "2001:db8::10"
 
 @simulated
 @pytest.mark.parametrize(
-    ("source", "endpoint", "handshake", "lacking"),
+    ("source", "endpoint", "received", "lacking"),
     [
         (V4, "[2001:db8::7]:9", "1", "IPv6"),
         (V6, "192.0.2.7:9", "1", "IPv4"),
@@ -23,12 +23,11 @@ V4, V6 = "192.0.2.10", "2001:db8::10"
         (None, "[2001:db8::7]:9", "1", None),
     ],
 )
-async def test_a_client_without_a_source_is_named(
-    inner, link, source, endpoint, handshake, lacking
-):
+async def test_a_client_without_a_source_is_named(inner, link, source, endpoint, received, lacking):
+    """It has no handshake, as when the hub's answer comes from the wrong address."""
     inner.config = evolve(inner.config, source=source)
     tunnel = await started(inner, link)
-    link.set(A, Endpoint=endpoint, handshake=handshake)
+    link.set(A, Endpoint=endpoint, handshake="0", rx=received)
     await watch(tunnel, 1)
     said = [each.message for each in tunnel.status().remarks if "source" in each.code]
     assert [f"has no {lacking} address" in each for each in said] == [True] * bool(lacking)

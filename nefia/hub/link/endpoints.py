@@ -95,7 +95,7 @@ def missing_source(
     names = [
         peers[key].name
         for key, status in heard.items()
-        if status.endpoint and _is_ipv6(status.endpoint) == lacks_ipv6
+        if status.received_bytes and _is_ipv6(status.endpoint) == lacks_ipv6
         if key in peers and not peers[key].endpoint
     ]
     if names:
