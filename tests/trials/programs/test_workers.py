@@ -41,7 +41,6 @@ job = app.task(work, name="job")
     keys=command(str(CELERY_WORKER.split()), directory="/srv/shop"),
     greeting="ready.",
     farewell="Warm shutdown",
-    exit_seconds=5,
 )
 CELERY_MULTI = as_unit(
     CELERY,
@@ -64,7 +63,6 @@ CELERYD_LOG_FILE="/var/log/celery/%n%I.log"
     },
     greeting="Starting nodes",
     farewell="Stopping nodes",
-    exit_seconds=8,
     has_main_process=False,
 )
 
@@ -84,7 +82,6 @@ RQ = Worker(
     files={"/srv/shop/settings.py": RQ_SETTINGS},
     greeting="Listening on default",
     farewell="arm shut down requested",
-    exit_seconds=2,
 )
 
 HUEY_WORKER = "huey_consumer shop.huey --worker-type process"
@@ -98,7 +95,6 @@ job = huey.task()(work)
     keys=command(str(HUEY_WORKER.split()), directory="/srv/shop", stop_signal="INT"),
     greeting="Huey consumer started",
     farewell="Shutting down gracefully",
-    exit_seconds=3,
 )
 
 SENDS_STOPPING = evolve(

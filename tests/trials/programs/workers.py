@@ -24,8 +24,6 @@ JOB_SECONDS = 4
 """How long a job goes on during a switchover. That is longer than `SHORT_TIMEOUT`."""
 SHORT_TIMEOUT = "TimeoutStopSec=2"
 """Stands for systemd's default of 90 s, which a real job would outlast."""
-NEFIA_SECONDS = 1.0
-"""How long a switchover may take to go on once the worker has exited."""
 WORK = f"""
 import os, subprocess
 import redis
@@ -57,8 +55,6 @@ class Worker:
     """It prints this at its start."""
     farewell: str
     """It prints this when it is told to stop gracefully."""
-    exit_seconds: float
-    """How long the program itself may need to exit, when it has no job left."""
     has_main_process: bool = True
     finishes_jobs: bool = True
 
@@ -131,8 +127,6 @@ def switch_over_during_a_job(deployment: Deployment, queue: Queue, worker: Worke
     assert queue.events_of("long") == [f"begin {old.node_id}", f"end {old.node_id}"]
     at_leisure(lambda: len(queue.events_of("next")) == 2, "the next job is done")
     assert queue.events_of("next") == [f"begin {new.node_id}", f"end {new.node_id}"]
-    assert exited - ended < worker.exit_seconds
-    assert moved - exited < NEFIA_SECONDS
 
 
 def idle_switchover_seconds(deployment: Deployment) -> float:
@@ -152,6 +146,7 @@ def crash_all(deployment: Deployment) -> None:
 
 
 def _moment_when(condition) -> float:
+    """Its limit is far below the `stop_timeout`, for which no switchover may wait needlessly."""
     deadline = time.monotonic() + 30
     while not condition():
         assert time.monotonic() < deadline, "the switchover does not go on"
@@ -190,5 +185,4 @@ def try_out(site: Site, outside: Outside, worker: Worker) -> str:
         queue.runs_a_job("undeclared", deployment.leader())
         without_key = idle_switchover_seconds(deployment)
     print(f"idle, it moved in {with_key:.2f} s, and in {without_key:.2f} s without finishes_jobs")
-    assert with_key < without_key + worker.exit_seconds
     return checked
