@@ -41,6 +41,8 @@ PREVIOUS = RELEASES[-1]
 """The only release whose nodes can run together with today's."""
 PREVIOUS_GUARD_VERSION = 13
 SERVICES = [{"name": "app", "kind": "command", "run": ["sleep", "3600"]}]
+DECLARED = [SERVICES[0] | {"accept_local_data": []}]
+"""A command from before 0.10.0 needs this key, which its own release does not know."""
 SHORT_LOG = {"trailing_logs": 10}
 """A node that was away needs a snapshot once the leader has taken one."""
 BAD_EVENTS = ("garbage", "state_differs", "snapshot_damaged", "log_damaged")
@@ -239,6 +241,10 @@ def test_an_old_guard_is_named_as_the_cause_and_a_restart_cures_it(old, tmp_path
 
 @pytest.mark.parametrize("old", [FIRST, RELEASES[2], RELEASES[-2]])
 def test_an_older_release_is_refused_and_nothing_is_lost(old, tmp_path):
+    def start_configured_for(release, daemon):
+        daemon.configure(services=DECLARED if release is TODAY else SERVICES)
+        start_as(release, daemon)
+
     with running(old, tmp_path) as cluster:
         one, two, three = cluster.form().daemons
         cluster.lead_with(one)
@@ -249,8 +255,10 @@ def test_an_older_release_is_refused_and_nothing_is_lost(old, tmp_path):
             refusal = run(TODAY, three, "config", "check", status=EXIT_CODES["newer_format"])
             assert "one release at a time" in refusal
             three.kill()
+            assert "accept_local_data" in run(TODAY, three, "config", "check", status=2)
+            three.configure(services=DECLARED)
             run(TODAY, three, "config", "check")
-            start_as(TODAY, three)
+            start_configured_for(TODAY, three)
             refuse_each_other(old=one, new=three)
             run(TODAY, three, "config", "check")  # A reload runs it.
             index = three.status()["last_index"]
@@ -259,20 +267,20 @@ def test_an_older_release_is_refused_and_nothing_is_lost(old, tmp_path):
             assert three.stop() == 0
             if old == FIRST:
                 undo_migration(three)
-            start_as(old, three)
+            start_configured_for(old, three)
             until(lambda: three.status()["last_index"] > index, "it follows its old leader again")
             three.kill()
-            start_as(TODAY, three)
+            start_configured_for(TODAY, three)
             load.goes_on()
             one.kill()
             two.kill()
-            start_as(old, one)
-            start_as(TODAY, two)
+            start_configured_for(old, one)
+            start_configured_for(TODAY, two)
             load.goes_on()
             refuse_each_other(old=one, new=two)
             assert one.status()["leader_id"] is None
             assert one.stop() == 0
-            start_as(TODAY, one)
+            start_configured_for(TODAY, one)
             until(lambda: serving(cluster).status()["feature_level"] == FEATURES, "the level rises")
             load.goes_on()
         cluster.wait_equal()
