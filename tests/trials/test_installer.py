@@ -217,7 +217,7 @@ def test_a_removal_leaves_only_data_and_keys_with_which_the_node_returns(site: S
     machine = site.machines[0]
     before = secrets_of(machine)
     machine.type(f"{SCRIPT} --uninstall")
-    assert installed(machine.root) == installed(base_image(debian))
+    assert installed(machine.root) == installed(base_image(debian)) | {*map(Path, python.LINKS)}
     assert secrets_of(machine) == before
     assert not [*machine.root.glob("etc/systemd/system/**/nefia*")]
     assert not (machine.root / "etc/needrestart").exists()
