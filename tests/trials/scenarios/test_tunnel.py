@@ -60,11 +60,17 @@ def test_the_hooks_of_wg_quick_work_in_the_sandbox(site: Site, hub: ManualHub, t
 
 
 def test_an_idle_ipv6_client_follows_a_switchover(site: Site, hub: ManualHub, timeouts):
-    """The client is behind a stateful firewall."""
+    """The client is behind a stateful firewall.
+
+    It is the only one, since Debian 13's wireguard-go misaddresses IPv6 once it has sent IPv4.
+    """
     for n in (1, 2, 3):
         site.add_machine().host.run("ip", "address", "add", f"fd99::{n}/64", "dev", "eth0")
     both = f'addresses: [{VIRTUAL_IP}/24, "{VIRTUAL_IPV6}/64"]'
-    first, *_ = hub.form(timeouts, SERVICES.replace(f"address: {VIRTUAL_IP}/24", both))
+    hub.configure(timeouts, SERVICES.replace(f"address: {VIRTUAL_IP}/24", both))
+    form_cluster(*site.machines)
+    site.healthy()
+    first = site.machines[0]
     client = site.add_host(101)
     file = site.directory / "wg0.conf"
     client.run("ip", "address", "add", "fd99::101/64", "dev", "eth0")
