@@ -117,6 +117,8 @@ def test_a_person_signs_in_by_openid_connect(company: Company) -> None:
         leader.type(f"{INSIDE} nefia config push --yes")
         assert settled(company) is leader
         text = company.browse(sign_in)
+        # The provider ends with this test, and status would miss it in the later ones.
+        leader.type(f"{INSIDE} nefia person suspend anna")
     assert "My devices" in text
 
 
