@@ -84,9 +84,10 @@ def run(release, daemon, *words, status=0):
     return done.stdout.strip() if status == 0 else done.stderr
 
 
-def check_logs(cluster):
+def check_logs(cluster, *, tolerated=None):
     for daemon in cluster.daemons:
         bad = [line for line in daemon.log_text.splitlines() if any(e in line for e in BAD_EVENTS)]
+        bad = [line for line in bad if not (tolerated and tolerated in line)]
         assert not bad, (daemon.node_id, bad[:3])
 
 
@@ -287,7 +288,8 @@ def test_an_older_release_is_refused_and_nothing_is_lost(old, tmp_path):
         for daemon in cluster.daemons:
             load.check(daemon)
         data.check_requests(serving(cluster), {"requests": load.answered})
-        check_logs(cluster)
+        # An old node may forward a call, on a connection whose purpose no longer exists.
+        check_logs(cluster, tolerated="in_ validator with options ('raft'")
 
 
 def undo_migration(daemon):
