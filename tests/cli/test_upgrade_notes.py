@@ -49,5 +49,6 @@ def test_it_names_them_only_before_the_upgrade(tmp_path, monkeypatch, level):
         notes = " ".join(notes_before_upgrade(setup, config))
     for name in ("phone of wg0", "labelled", "groupless", "for-bob"):
         assert (name in notes) == (level == 11)
+    assert ("nefia person set WHO --group GROUP" in notes) == (level == 11)
     assert "laptop" not in notes
     assert notes.startswith("Before the upgrade:") == (level == 11)

@@ -39,9 +39,9 @@ def _on_labels(setup: Setup, service: str) -> list[str]:
     return [
         f"{MARK} the owner of these peers of {service} is only a label: {named(names)}. After the "
         "upgrade, nefia person suspend and remove exit with 1 while one of them works. Give each "
-        "to its user with nefia person assign WHO NAME --keep-key, after nefia person add WHO for "
-        "a user who is not listed. Or clear its label with nefia tunnel set NAME --unset owner "
-        "--keep-key."
+        "to its user with nefia person assign WHO NAME --keep-key, after nefia person add WHO and "
+        "nefia person set WHO --group GROUP for a user who is not listed. Or clear its label with "
+        "nefia tunnel set NAME --unset owner --keep-key."
     ]
 
 
