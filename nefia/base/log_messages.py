@@ -194,7 +194,7 @@ MESSAGES = {
     "checks_cannot_run": "Cannot run health checks.",
     "links_not_watched": "Cannot monitor the network interfaces.",
     "jobs_awaited": "The workers take no new tasks; the services stop once their jobs have ended.",
-    "jobs_not_awaited": "A service does not run here, so the move does not wait for running jobs.",
+    "jobs_not_awaited": "The services stop without waiting for the running jobs.",
     "workers_interrupted": "This leader cannot serve, so its workers interrupt their commands.",
     "worker_socket_failed": "The workers' socket cannot be opened, so the daemon runs without it.",
     "unit_ungated": "Removed the gate of a disabled unit that is no longer a service.",
