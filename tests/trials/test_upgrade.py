@@ -256,7 +256,8 @@ def test_an_older_release_is_refused_and_nothing_is_lost(old, tmp_path):
             refusal = run(TODAY, three, "config", "check", status=EXIT_CODES["newer_format"])
             assert "one release at a time" in refusal
             three.kill()
-            assert "accept_local_data" in run(TODAY, three, "config", "check", status=2)
+            invalid = EXIT_CODES["invalid_configuration"]
+            assert "accept_local_data" in run(TODAY, three, "config", "check", status=invalid)
             three.configure(services=DECLARED)
             run(TODAY, three, "config", "check")
             start_configured_for(TODAY, three)
