@@ -138,7 +138,8 @@ def test_a_failure_comes_first_and_fits_a_phone(tmp_path: Path) -> None:
     """
     found = measured(tmp_path, steps, 320)
     text = found.pop("text")
-    assert (text.count(f"{WARNING}. low_disk"), text.count(FAILED.error)) == (1, 1)
+    (warning,) = (each.text for each in sentences if each.code == "low_disk")
+    assert (text.count(f"{warning} low_disk"), text.count(FAILED.error)) == (1, 1)
     assert found == {
         "cut": 0,
         "termLines": 1,
