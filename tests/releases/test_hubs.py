@@ -93,7 +93,8 @@ def test_peers_rules_links_and_pushed_versions_stay(site, release, said):
     assert "<form" in page_of(hub, said, "login")
     if has_lacked_key:
         assert "services[0].data" in hub.refused("config", "rollback", "--yes")
-        assert "first" in hub.type("nefia config diff --show-secrets files 1")
+        previous = int(hub.json("config", "history")["versions"][0]["name"]) - 1
+        assert "+ first" in hub.type(f"nefia config diff --show-secrets files {previous}")
     else:
         hub.type("nefia config rollback --yes")
         assert hub.path(PAGE).read_text() == "first"
