@@ -47,7 +47,13 @@ SECTIONS = {
 }
 """The module that runs the blocks under each of these headings of a page."""
 
-DEVELOPER_COMMANDS = ("scripts/", ".ci/run", ".venv/bin/", ".nox/release/bin/")
+DEVELOPER_COMMANDS = (
+    "scripts/",
+    ".ci/run",
+    ".venv/bin/",
+    ".nox/release/bin/",
+    "python3 -m venv .nox/",
+)
 """These run the tests, or take minutes. test_pages.py checks that their targets exist."""
 
 SYSTEM_COMMANDS = (
