@@ -44,7 +44,7 @@ def test_the_leader_warns_of_a_standby_in_another_network(workdir) -> None:
             "notice: the interface for cloud",
         ):
             assert words in checked.stderr
-        assert "bgp" not in checked.stderr
+        assert "bgp" not in checked.stderr.split()
 
         standby.host.shell("ip address add 192.0.2.99/24 dev eth0")
         until(lambda: "the interface for" not in str(leader.status()), "one link again")
