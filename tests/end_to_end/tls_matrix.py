@@ -14,6 +14,7 @@ import tempfile
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 
 from attrs import frozen
@@ -25,7 +26,7 @@ from tests import ROOT
 from tests.lab.cluster import new_cluster
 from tests.lab.daemon import Daemon
 from tests.tls.certificates import RECIPES, bake, write
-from tests.waiting import until
+from tests.waiting import LIMIT_SECONDS, until
 
 DOCUMENT = ROOT / "fixtures/tls-matrix.md"
 SECONDS = 10.0
@@ -162,7 +163,9 @@ def outbound(daemon: Daemon, stranger: str, directory: Path) -> Row:
             lambda: log_line(daemon, rf"event=peer_(connected|unreachable) peer={node} "),
             f"{stranger}: log",
         )
-        until(lambda: daemon.ask("remove_peer", id=node, force=True), f"{node} is removed")
+        # A removal first asks the stranger for the CA key, and waits some seconds in vain.
+        remove = partial(daemon.ask, "remove_peer", LIMIT_SECONDS, id=node, force=True)
+        until(remove, f"{node} is removed")
     accepted = "event=peer_connected" in line
     return Row(stranger, "dialling", accepted, "" if accepted else line.replace(address, "HOST"))
 
