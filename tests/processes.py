@@ -13,10 +13,10 @@ from random import SystemRandom
 from nefia.cli.processes import cpu_seconds
 from tests.waiting import at_leisure, until
 
-FIRST_PORT = 10_000
-PORT_COUNT = 10_000
+FIRST_PORT = 10_400
+PORT_COUNT = 9_600
 """The ports are below the ephemeral range, so that no outgoing connection takes one while a node is
-down. They are also below those that `nefia dev` chooses."""
+down. They are also below those that `nefia dev` chooses, and above 10080, which browsers refuse."""
 PORTS_PER_PROCESS = 400
 
 _turns = itertools.count(SystemRandom().randrange(PORTS_PER_PROCESS))

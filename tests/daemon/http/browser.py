@@ -26,4 +26,5 @@ def browse(url: str, profile: Path, *options: str) -> str:
         command, capture_output=True, text=True, timeout=BROWSER_SECONDS, check=False
     )
     assert done.returncode == 0, done.stderr[-2000:]
+    assert "Page load failed" not in done.stderr, done.stderr[-2000:]
     return done.stdout
