@@ -55,7 +55,7 @@ def test_a_new_key_survives_a_failover_and_a_rollback(tmp_path):
         preview = second.ok("tunnel", "replace-key", "--dry-run")
         assert preview.startswith("Every client of wg0 needs a new file")
         assert "preshared keys (1)" in preview
-        assert "Add --yes" in second.cli("tunnel", "replace-key").stderr
+        assert "loss_not_accepted" in second.refused("tunnel", "replace-key")
         assert "has not been replaced" in second.cli("tunnel", "replace-key", "--resume").stderr
         assert keys_of(second).present == stolen
         replaced = second.ok("tunnel", "replace-key", "--yes")

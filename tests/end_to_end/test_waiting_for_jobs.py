@@ -23,10 +23,11 @@ def test_a_drain_outlasts_the_running_job(workdir):
         until(begun.exists, "the job has begun")
 
         drain = leader.argv("cluster", "drain", leader.node_id)
-        with subprocess.Popen(drain, stderr=subprocess.PIPE, text=True) as running:
+        with subprocess.Popen(drain) as running:
             try:
-                assert "Waiting for the running jobs" in running.stderr.readline()
-                assert running.poll() is None
+                until(lambda: "event=jobs_awaited" in leader.log_text, "the leader waits")
+                with pytest.raises(subprocess.TimeoutExpired):
+                    running.wait(2)
             finally:
                 may_end.touch()
             assert running.wait(LIMIT_SECONDS) == 0
