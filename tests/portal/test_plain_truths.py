@@ -68,6 +68,7 @@ async def test_times_and_days_are_the_browsers(web):
     page = await admin.press(await admin.open("/device?name=tablet"), "Save", expires=in_days(9))
     in_tokyo = await last_moment(web)
     admin.client.cookies.set("__Host-nefia-zone", "UTC|0")
+    page = await admin.open("/device?name=tablet")
     page = await admin.press(page, "Save", expires=in_days(10))
     assert abs(await last_moment(web) - in_tokyo - timedelta(days=1, hours=9)) < timedelta(
         minutes=9
