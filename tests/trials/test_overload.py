@@ -94,10 +94,12 @@ def test_it_withstands_large_claims(target: Target) -> None:
 
 @withstood
 def test_it_withstands_releases(target: Target) -> None:
+    """The claims hold nearly as many tasks as the default `state_limit` lets run at once."""
     target.fill(100)
-    for number in range(400):
-        target.leader.call("queue_claim", worker="w", limit=250, request_id=str(number))
-    flood(target.clients(1), b"".join(line("queue_release", claim=str(n)) for n in range(400)))
+    claims = [str(number) for number in range(43)]
+    for claim in claims:
+        target.leader.call("queue_claim", worker="w", limit=250, request_id=claim)
+    flood(target.clients(1), b"".join(line("queue_release", claim=each) for each in claims))
 
 
 @withstood
@@ -289,6 +291,7 @@ def test_it_withstands_absurd_questions(target: Target) -> None:
     bodies += [b"\x03" + msgspec.msgpack.encode(["", each, True, []]) for each in numbers]
     for body in bodies:
         [member] = target.members(1)
-        member.sendall(call(body[0], body[1:]))
-        member.recv(65536)
+        with member:
+            member.sendall(call(body[0], body[1:]))
+            member.recv(65536)
         target.leader.call("members")
