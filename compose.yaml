@@ -3,7 +3,7 @@
 services:
   nefia:
     container_name: nefia
-    image: ${NEFIA_IMAGE:-localhost/nefia}:0.11.0
+    image: ${NEFIA_IMAGE:-localhost/nefia}:0.12.0
     # No start asks a registry, which may be down just when it matters. A checkout builds the image
     # if the machine lacks it.
     pull_policy: never

@@ -48,7 +48,7 @@ lazy from nefia.daemon.embedding import EmbeddedNode, load_config, open_node
 lazy from nefia.services.interface import Tenure
 lazy from nefia.state.application import StateMachine
 
-__version__ = "0.11.0"
+__version__ = "0.12.0"
 
 __all__ = [
     "AsyncClient",

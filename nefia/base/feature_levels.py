@@ -20,6 +20,7 @@ matter only to stored data.
     10  0.9.0         the slots of the store's writers, and more keys and the logs of commands
     11  0.10.0        safe defaults
     12  0.11.0        pushes on trial, a bounded and ordered queue, and one holder of a key
+    13  0.12.0        the version with which each service has passed, and a task's facts as fields
 """
 
 CODED_LEVEL = 4
@@ -38,4 +39,7 @@ SAFE_DEFAULTS_LEVEL = 11
 TRIALS_LEVEL = 12
 """A member knows the keys, commands and rules of 0.11.0, such as the trial of a pushed version."""
 
-NEWEST_LEVEL = 12
+LEVEL_OF_0_12 = 13
+"""A member knows the keys, commands and rules of 0.12.0."""
+
+NEWEST_LEVEL = 13
