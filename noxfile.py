@@ -87,7 +87,7 @@ def lock(session: nox.Session) -> None:
     session.run(*compile_lock, *common, *groups, shared, f"--output-file={LOCK}", env=by)
     if "--upgrade" in session.posargs:
         session.install("--constraint", LOCK, "py-rattler")
-        session.run("python", "-m", "tools.conda_python")
+        session.run("python", "-m", "tools.conda_python", "lock")
 
 
 @nox.session

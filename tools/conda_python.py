@@ -1,35 +1,53 @@
-"""The Python that the Debian package carries, since Debian has no 3.15: conda-forge's build.
+"""The Python that nefia brings along where the machine has no 3.15: conda-forge's build.
 
-`packaging/python.txt` locks it and its libraries. `python -m tools.conda_python`, which
-`nox -s lock -- --upgrade` runs, renews that file.
+`packaging/python.txt` locks it and its libraries. The Debian package carries it, and the scripts
+fetch it:
+
+    python -m tools.conda_python fetch DIRECTORY SCRATCH    # scripts/python.sh runs this
+    python -m tools.conda_python lock                       # nox -s lock -- --upgrade runs this
+
+`fetch` runs on the machine's own Python, so this file has to work on Python 3.10.
 """
 
+import argparse
 import asyncio
 import hashlib
 import platform
 import shutil
+import sys
 import tempfile
+from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
 
 import rattler
+from rattler.exceptions import GatewayError, InstallerError, SolverError
 
 from tools.debian_system import cached
 
 ROOT = Path(__file__).parent.parent
 LOCK = ROOT / "packaging/python.txt"
-VERSION = (ROOT / ".python-version").read_text().strip()
+VERSION = "3.15"
+OPENSSL = "3.5"
+"""The series with long-term support. The solver would take a newer one, which has 13 months."""
 CHANNEL = "conda-forge"
 ARCHITECTURES = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
 """conda's name for each architecture."""
 OLDEST_MACHINE = {"__unix": "0", "__glibc": "2.36"}
 """Debian 12, in conda's terms."""
 MACHINES_OWN = {
-    "ssl/cert.pem": "/etc/ssl/certs/ca-certificates.crt",
-    "ssl/certs": "/etc/ssl/certs",
-    "share/zoneinfo": "/usr/share/zoneinfo",
+    "ssl/cert.pem": (
+        "/etc/ssl/certs/ca-certificates.crt",
+        "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
+        "/etc/ssl/ca-bundle.pem",
+    ),
+    "ssl/certs": ("/etc/ssl/certs",),
+    "share/zoneinfo": ("/usr/share/zoneinfo",),
 }
-"""conda's own lists would lack a company's CA, and would miss Debian's updates."""
+"""Paths that become links to the machine's CAs and time zones, at Debian's place or another's.
+
+conda's own lists would lack a company's CA, and would miss the machine's updates.
+"""
 HEADER = "# Written by nox -s lock: architecture, name, version, build and SHA-256.\n"
 
 
@@ -54,60 +72,120 @@ def installation(prefix: str, architecture: str = platform.machine()) -> Path:
     It is made on first use. The licences of its parts are below `share/licenses`.
     """
     locked = pins(architecture)
-    recipe = hashlib.sha256(repr((prefix, locked, MACHINES_OWN)).encode()).hexdigest()
-    return cached(f"python-{recipe[:8]}", lambda target: _install(locked, prefix, target))
+    links = {place: originals[0] for place, originals in MACHINES_OWN.items()}
+
+    def make(target: Path) -> None:
+        with tempfile.TemporaryDirectory(dir=target.parent) as scratch:
+            _install(locked, prefix, target, Path(scratch))
+        _link(target, links)
+
+    recipe = hashlib.sha256(repr((prefix, locked, links)).encode()).hexdigest()
+    return cached(f"python-{recipe[:8]}", make)
 
 
-def _install(locked: list[Pin], prefix: str, target: Path) -> None:
+def fetch(target: Path, scratch: Path) -> None:
+    """Install the locked Python and pip in `target` on this machine. Downloads go to `scratch`."""
+    locked = pins(platform.machine())
+    if not locked:
+        sys.exit(f"error: nefia has no Python for {platform.machine()}.")
+    try:
+        _install(locked, str(target), target, scratch)
+    except (GatewayError, InstallerError, SolverError) as error:
+        sys.exit(f"error: {error}")
+    links = {}
+    for place, originals in MACHINES_OWN.items():
+        if found := [each for each in originals if Path(each).exists()]:
+            links[place] = found[0]
+    _link(target, links)
+
+
+def _install(locked: list[Pin], prefix: str, target: Path, scratch: Path) -> None:
     architecture = locked[0].architecture
     specs = [f"{it.name}=={it.version}[build={it.build},sha256={it.sha256}]" for it in locked]
-    with tempfile.TemporaryDirectory(dir=target.parent) as name:
-        packages = Path(name)
-        installing = rattler.install(
-            _solve(specs, architecture),
-            target,
-            cache_dir=packages,
-            platform=rattler.Subdir(ARCHITECTURES[architecture]),
-            alternative_target_prefix=prefix,
-            show_progress=False,
-        )
-        asyncio.run(installing)
-        for licenses in packages.glob("*/info/licenses"):
-            shutil.copytree(licenses, target / "share/licenses" / licenses.parts[-3])
-    for place, original in MACHINES_OWN.items():
-        link = target / place
-        if link.is_dir():
-            shutil.rmtree(link)
-        link.unlink(missing_ok=True)
-        link.symlink_to(original)
+    packages = scratch / "packages"
+    installing = rattler.install(
+        solve(specs, architecture, scratch),
+        target,
+        cache_dir=packages,
+        platform=rattler.Subdir(ARCHITECTURES[architecture]),
+        alternative_target_prefix=prefix,
+        show_progress=False,
+    )
+    asyncio.run(installing)
+    for licenses in packages.glob("*/info/licenses"):
+        shutil.copytree(licenses, target / "share/licenses" / licenses.parts[-3])
     # Root's daemon refuses a program that another user can change.
     for path in (target, *target.rglob("*")):
         if not path.is_symlink():
             path.chmod(path.stat().st_mode & 0o755)
 
 
-def _solve(specs: list[str], architecture: str) -> list[rattler.RepoDataRecord]:
+def _link(target: Path, links: Mapping[str, str]) -> None:
+    for place, original in links.items():
+        link = target / place
+        if link.is_dir():
+            shutil.rmtree(link)
+        link.unlink(missing_ok=True)
+        link.symlink_to(original)
+
+
+def solve(specs: list[str], architecture: str, scratch: Path) -> list[rattler.RepoDataRecord]:
+    """Return conda-forge's packages that satisfy `specs`. Its index is kept below `scratch`."""
     machine = [
         rattler.GenericVirtualPackage(
             rattler.PackageName(name), rattler.Version(version), rattler.BuildString("0")
         )
         for name, version in OLDEST_MACHINE.items()
     ]
-    platforms = [rattler.Subdir(ARCHITECTURES[architecture]), rattler.Subdir("noarch")]
-    solving = rattler.solve([CHANNEL], specs, platforms=platforms, virtual_packages=machine)
+    solving = rattler.solve(
+        [CHANNEL],
+        specs,
+        gateway=rattler.Gateway(cache_dir=scratch / "index"),
+        platforms=[rattler.Subdir(ARCHITECTURES[architecture]), rattler.Subdir("noarch")],
+        virtual_packages=machine,
+    )
     return asyncio.run(solving)
 
 
-def main() -> None:
+def _newest(architecture: str) -> list[Pin]:
     # The build without the global interpreter lock has the same version, and few wheels.
-    wanted = [f"python {VERSION}.* *_cp{VERSION.replace('.', '')}", "pip"]
-    found = [
+    python = f"python {VERSION}.* *_cp{VERSION.replace('.', '')}"
+    with tempfile.TemporaryDirectory() as scratch:
+        found = solve([python, f"openssl {OPENSSL}.*", "pip"], architecture, Path(scratch))
+    return [
         Pin(architecture, it.name.normalized, str(it.version), str(it.build), it.sha256.hex())
-        for architecture in ARCHITECTURES
-        for it in _solve(wanted, architecture)
+        for it in found
         if it.sha256
     ]
-    LOCK.write_text(HEADER + "".join(" ".join(pin) + "\n" for pin in sorted(found)))
+
+
+def lock() -> None:
+    """Renew the lock. An architecture without a solution keeps its lines, and fails the command."""
+    locked = []
+    failures = []
+    for architecture in ARCHITECTURES:
+        try:
+            locked += _newest(architecture)
+        except SolverError as error:
+            locked += pins(architecture)
+            failures.append(f"error: {architecture} keeps its old versions. {error}")
+    LOCK.write_text(HEADER + "".join(" ".join(pin) + "\n" for pin in sorted(locked)))
+    if failures:
+        sys.exit("\n".join(failures))
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser()
+    commands = parser.add_subparsers(dest="command", required=True)
+    commands.add_parser("lock")
+    fetching = commands.add_parser("fetch")
+    fetching.add_argument("directory", type=Path)
+    fetching.add_argument("scratch", type=Path)
+    arguments = parser.parse_args()
+    if arguments.command == "lock":
+        lock()
+    else:
+        fetch(arguments.directory.absolute(), arguments.scratch.absolute())
 
 
 if __name__ == "__main__":

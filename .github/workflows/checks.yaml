@@ -43,6 +43,7 @@ jobs:
           - .venv/bin/python -m tests.mutants.run
           - .venv/bin/python -m tests.model.run
           - .venv/bin/python -m benchmarks.regression --rounds 9
+          - .venv/bin/python -m tools.end_of_life
     steps:
       - uses: actions/checkout@v4
         with:
