@@ -208,3 +208,22 @@ def test_a_digest_depends_on_the_salt(app):
     fill(app, CODE)
     service = command(directory=str(app))
     assert digests(app, service, salt=b"one") != digests(app, service, salt=b"two")
+
+
+@pytest.mark.parametrize("line", [("python3", "{}"), ("{}",), ("sh", "-c", "exec node {}")])
+def test_the_variables_beside_a_script_count_without_a_directory(app, line):
+    service = command(*(word.format(app / "bot") for word in line))
+    old = {"bot": "one", ".env": "TOKEN=stolen", "notes": "mine"}
+    new = {"bot": "one", ".env": "TOKEN=replaced", "notes": "yours"}
+    assert differing(app, old, old, service=service) == []
+    assert differing(app, new, old, old, service=service) == [".env"]
+    assert differing(app, new, old, service=service, data=[str(app)]) == []
+
+
+def test_the_variables_beside_a_copied_script_count_unless_they_are_copied_too(app):
+    fill(app, {"bot": "one", ".env": "TOKEN=old"})
+    service = command(str(app / "bot"))
+    plan = PushPlan("", {app / "bot": None}, directory=app)
+    assert [*uncopied.digests(plan, [service], (), b"")] == [f"{app}/.env"]
+    plan.files[app / ".env"] = None
+    assert uncopied.digests(plan, [service], (), b"") == {}

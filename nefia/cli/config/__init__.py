@@ -71,7 +71,7 @@ lazy from nefia.config.push.bundle import (
     pack,
     repack,
 )
-lazy from nefia.config.push.changes import describe
+lazy from nefia.config.push.changes import describe, summary
 lazy from nefia.config.push.draft import not_portable
 lazy from nefia.config.push.fallback import NoWayBack, WayBack, way_back
 lazy from nefia.config.push.history import History
@@ -211,7 +211,7 @@ def push(
         _require_no_machine_faults(setup, config)
     signed = push_of(setup, config, sources, force=force, no_revert=no_revert)
     with signed.staged():
-        checked = signed.check()
+        checked = signed.check(is_brief=yes and not dry_run)
         if not force:
             signed.require_no_repeat(checked.result)
             _require_equal_files(checked.result)
@@ -319,15 +319,16 @@ def rollback(
     bundle = for_rollback(config, history, as_kept)
     if bundle != with_keys:
         note(f"The alert channels have changed since version {name}, and stay as they are now.")
+    is_brief = yes and not dry_run
     if why := history.why_unverified(kept):
         # Even a check is signed, and runs the version's validators as root.
-        _review(config, name, bundle, why)
+        _review(config, name, bundle, why, is_brief=is_brief)
         _accept_unverified(name, yes=yes, force=force)
     pack = partial(repack, bundle)
     signed = SignedPush(
         setup, config, status, pack, rollback_of=name, force=force, no_revert=no_revert
     )
-    checked = signed.check()
+    checked = signed.check(is_brief=is_brief)
     if version is None and checked.result.unchanged and bundle != with_keys:
         raise Conflict(
             "the newest version has changed only the alert channels, which a rollback keeps",
@@ -349,12 +350,12 @@ def _last_good(setup: Setup, status: Status) -> str:
     return str(last_good(newest, config_trial.states_of(trials)))
 
 
-def _review(config: Config, name: str, bundle: Bundle, why: str) -> None:
+def _review(config: Config, name: str, bundle: Bundle, why: str, *, is_brief: bool) -> None:
     """Show what is about to be signed, as this process and not the daemon has worked it out."""
     plan = PushPlan.of(config, bundle)
     changes = describe(PushPlan.present(config, plan), plan)
     line(f"Version {name} is not verified: {why}. Its differences from this node's files:")
-    for change in changes or ["none"]:
+    for change in (summary(changes) if is_brief else changes) or ["none"]:
         line(f"  {change}")
 
 
@@ -442,11 +443,11 @@ class SignedPush:
         fallback = self._signed(cluster_id, version + 1, repack(back.bundle, self._salt, origin))
         return replace(request, fallback=fallback, fallback_to=back.to)
 
-    def check(self) -> Answer[PushChecked]:
-        """Have the members check the bundle, and show what it would change."""
+    def check(self, *, is_brief: bool = False) -> Answer[PushChecked]:
+        """Have the members check the bundle, and show its diff, or if `is_brief` only a summary."""
         checked = self.check_quietly()
         if not checked.result.unchanged:
-            _show_changes(self._status.node_id, checked.result)
+            _show_changes(self._status.node_id, checked.result, is_brief=is_brief)
             show_left_behind(self._setup, self._config, self._bundle)
             if isinstance(back := self._way_back(checked.result.version), NoWayBack):
                 note(f"If this version fails, it stays in force, since {back.why}.")
@@ -586,14 +587,17 @@ def _left_out(config: Config) -> Iterator[str]:
     yield from (f"{path} (too large, or compiled)" for path in not_portable(config))
 
 
-def _show_changes(sender: str, checked: PushChecked) -> None:
+def _show_changes(sender: str, checked: PushChecked, *, is_brief: bool) -> None:
     """Print each distinct list of changes once, below the nodes to which it applies."""
     nodes: dict[tuple[str, ...], list[str]] = {}
     for name, changes in checked.changes.items():
         if name == sender and not changes:
             line(f"{name}: has these files already, and reloads them")
             continue
-        nodes.setdefault(tuple(changes), []).append(name)
+        shown = summary(changes) if is_brief else changes
+        if changes and not shown:
+            shown = ["only the validation of files: changes"]
+        nodes.setdefault(tuple(shown), []).append(name)
     for lines, names in nodes.items():
         line(f"{', '.join(names)}:{'' if lines else ' no file changes'}")
         for change in lines:

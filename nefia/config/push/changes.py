@@ -7,6 +7,8 @@ Warnings come first, then the services, and then the files:
       + stop_timeout: 30s
     file /etc/nefia/tokens: changed (content hidden)
 
+A preview that is too long to be counted by eye has a line of totals after the warnings.
+
 An empty result means that the push changes nothing, so other modules also use `describe` to
 compare.
 """
@@ -18,6 +20,7 @@ import re
 import shlex
 import stat
 import sys
+from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -40,6 +43,8 @@ MAX_LINES = 200
 MAX_LINE_CHARACTERS = 300
 MAX_COMPARED_BYTES = 256 * 1024
 """Larger files are not compared line by line, which can take quadratic time."""
+MAX_NAMED = 10
+"""The most services, and the most files, that a `summary` names."""
 HIDDEN = "(hidden)"
 
 _SECRET_KEYS = re.compile(r"(^|\.)(env|headers|webhook|payload)($|[.\[])")
@@ -68,6 +73,10 @@ _LISTEN_PORT = re.compile(rb"(?im)^[ \t]*ListenPort[ \t]*=[ \t]*([0-9]+)")
 _PUBLIC_KEY = re.compile(r".\s*PublicKey\s*=\s*\S+\s*", re.IGNORECASE)
 _NOT_TEXT = re.compile(r"true|false|null|-?[\d.]+")
 """Text that would look like a value of another type without quotes."""
+_DETAIL = re.compile(r" |files of |\.\.\. and ")
+_OF_SERVICE = re.compile(r"service ")
+_OF_FILE = re.compile(r"(file|directory|link) ")
+"""How the lines of a preview begin. A detail is a value, or a line of a file."""
 
 
 def describe(before: PushPlan, after: PushPlan, *, reveal: bool = False) -> list[str]:
@@ -82,6 +91,7 @@ def describe(before: PushPlan, after: PushPlan, *, reveal: bool = False) -> list
     lines += _renamed_tunnels(old, new)
     lines += _ports_left_behind(before, after)
     lines += provider_warnings(old.values(), new.values())
+    first_change = len(lines)
     lines += _services(old, new, reveal)
     secret_paths = _secret_files(before, after)
     for path, file in after.files.items():
@@ -98,8 +108,49 @@ def describe(before: PushPlan, after: PushPlan, *, reveal: bool = False) -> list
     lines = [line.replace("\t", "    ") for line in lines]
     if reveal:
         return [printable(line, sys.maxsize) for line in lines]
+    if len(lines) > MAX_LINES or len(summary(lines)) < sum(not _DETAIL.match(it) for it in lines):
+        lines.insert(first_change, _totals(before, after, old, new))
     more = [f"... and {len(lines) - MAX_LINES} more lines"] if len(lines) > MAX_LINES else []
     return [printable(line, MAX_LINE_CHARACTERS) for line in lines[:MAX_LINES]] + more
+
+
+def summary(preview: Sequence[str]) -> list[str]:
+    """Return the warnings, the totals and the first names of a preview, without any content.
+
+    It is for a command that asks no question. Its output often goes into a log that many can read.
+    """
+    services = [*filter(_OF_SERVICE.match, preview)]
+    files = [*filter(_OF_FILE.match, preview)]
+    unnamed = {*services[MAX_NAMED:], *files[MAX_NAMED:]}
+    return [line for line in preview if not (line in unnamed or _DETAIL.match(line))]
+
+
+def _totals(before: PushPlan, after: PushPlan, old: dict[Any, Any], new: dict[Any, Any]) -> str:
+    services = Counter(
+        "changed" if name in old else "added" for name in new if not same(old.get(name), new[name])
+    )
+    services["removed"] = len(old.keys() - new.keys())
+    was = _all_files(before)
+    now = _all_files(after)
+    files = Counter("changed" if it in was else "added" for it in now if was.get(it) != now[it])
+    # A path that merely leaves `files:` stays on the disk.
+    tops = [top for each in after.file_sets for top in each.paths] + after.absent_files()
+    files["removed"] = sum(
+        any(is_within(it, top) for top in tops) for it in was.keys() - now.keys()
+    )
+    counts = [
+        f"{count:,} {noun}{'' if count == 1 else 's'} {how}"
+        for noun, counted in (("service", services), ("file", files))
+        for how in ("changed", "added", "removed")
+        if (count := counted[how])
+    ]
+    return f"in all: {', '.join(counts) or 'only directories change'}"
+
+
+def _all_files(plan: PushPlan) -> dict[str, File | Entry]:
+    entries = entries_of(plan.file_sets).items()
+    listed = {path: entry for path, entry in entries if entry.kind != "directory"}
+    return {**{str(path): file for path, file in plan.files.items()}, **listed}
 
 
 def hidden_differences(old: PushPlan, new: PushPlan) -> list[str]:

@@ -53,6 +53,8 @@ WHOLE = "the whole of "
 still compared by the first."""
 OF_EVERYBODY = ("/", "/etc", "/home", "/opt", "/srv", "/tmp", "/var", "/var/tmp")
 """A service may work in one of these, but few of the files below it are the service's."""
+DOTENV = ".env"
+"""Libraries such as python-dotenv load this file from the directory of the script that runs."""
 OPTION = re.compile(r"^-[^=]*=")
 """What precedes the path in an argument such as `--config=/opt/app/app.conf`."""
 
@@ -67,12 +69,9 @@ def digests(
 
     `data` has the real paths of the declared data.
     """
-    tops = [
-        plan.directory,
-        *plan.files,
-        *(Path(it) for each in plan.file_sets for it in each.paths),
-    ]
-    left_out = frozenset({*map(os.path.realpath, tops), *data})
+    copied = [*plan.files, *(Path(it) for each in plan.file_sets for it in each.paths)]
+    copied_or_data = frozenset({*map(os.path.realpath, copied), *data})
+    left_out = copied_or_data | {os.path.realpath(plan.directory)}
     named: list[str] = []
     directories: list[str] = []
     found: dict[str, str] = {}
@@ -85,6 +84,10 @@ def digests(
             found[IMAGE + name] = _salted(salt, repr(value).encode())
 
     most_bytes = {path: MAX_NAMED_BYTES for path in _normal(named) if is_compared(path, left_out)}
+    # A push copies a script beside nefia.yaml, but not the variables that lie there too.
+    for path in _dotenv_files(it for it in _normal(named) if is_compared(it, data)):
+        if is_compared(path, copied_or_data):
+            most_bytes.setdefault(path, MAX_FOUND_BYTES)
     for directory in _normal(directories):
         for path in islice(_files_below(directory, left_out), MAX_FILES):
             most_bytes.setdefault(path, MAX_FOUND_BYTES)
@@ -126,6 +129,13 @@ def _named_paths(service: ServiceConfig) -> Iterator[str]:
         of_scripts = [word for each in arguments for word in each.split()]  # As after `sh -c`.
         for word in (*arguments, *of_scripts):
             yield search_path(service, key).located(OPTION.sub("", word))
+
+
+def _dotenv_files(named: Iterable[str]) -> Iterator[str]:
+    """Yield the place of a `DOTENV` beside each file, and beside the target of a symlink."""
+    for path in filter(os.path.isfile, named):
+        for script in (path, os.path.realpath(path)):
+            yield os.path.join(os.path.dirname(script), DOTENV)
 
 
 def _normal(paths: Iterable[str]) -> Iterable[str]:

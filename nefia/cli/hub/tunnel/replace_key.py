@@ -54,7 +54,8 @@ def replace_key(setup: Setup, service: str, yes: bool, dry_run: bool, resume: bo
         _require_key_in_force(path, old, in_use.result)
     for sentence in _consequences(in_use.result):
         line(sentence)
-    push_of(setup, config).check()  # It shows the edits that would be pushed with the key.
+    # This shows the edits that would be pushed with the key.
+    push_of(setup, config).check(is_brief=yes and not dry_run)
     if dry_run:
         note("This was a dry run, so nothing was changed.")
         show(in_use)
@@ -157,7 +158,7 @@ def _write(path: Path, content: bytes) -> None:
 def _push_and_reseal(setup: Setup, config: Config, service: str, path: Path) -> None:
     public_key = _public_key_in(_read(path))
     push = push_of(setup, config)
-    checked = push.check()
+    checked = push.check(is_brief=True)
     if checked.result.unchanged:
         pushed = to_builtins(unchanged_push(checked.result))
     else:
