@@ -104,6 +104,8 @@ class ConfigKind:
     """Returns the seconds that its unit or its Compose file allows for its stop."""
     may_mount: bool = False
     """Its start may mount or create a directory that a later service works in."""
+    prepares_machine: bool = False
+    """Its start makes what any later service may need, such as an address or a schema."""
     needs_only_kernel: bool = False
     """The kernel alone can fence the service, so a short stop budget is enough."""
 
@@ -117,11 +119,13 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
             return ConfigKind(
                 checks=(services.check_commands, schedules.check_keys, schedules.check_queues),
                 code_files=partial(services.code_files, service),
+                prepares_machine=bool(service.migrate or service.before_start),
             )
         case HookConfig():
             return ConfigKind(
                 code_files=partial(services.code_files, service),
                 may_mount=True,
+                prepares_machine=True,
             )
         case WireguardConfig():
             return ConfigKind(
@@ -131,6 +135,7 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
                 start_scripts=partial(wireguard.start_scripts, service),
                 files_read=partial(wireguard.files_read, service),
                 script_files={"config": service.config},
+                prepares_machine=True,
             )
         case AddressConfig():
             return ConfigKind(
@@ -138,6 +143,7 @@ def kind_of(service: ServiceConfig) -> ConfigKind:
                 host_checks=(virtual_ips.check_container,),
                 advice=virtual_ips.unusual_addresses,
                 programs=CONNTRACK_PROGRAMS if service.flows else (),
+                prepares_machine=True,
                 needs_only_kernel=True,
             )
         case SystemdConfig():

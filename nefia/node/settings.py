@@ -21,13 +21,13 @@ from nefia.config import Config, PeerConfig, RaftConfig, ServiceConfig, edits, u
 from nefia.config.compared import ELF, is_compared, is_of_distribution, real_paths
 from nefia.config.files.named import with_named_files
 from nefia.config.files.reading import digests as tree_digests
-from nefia.config.files.users import files_used_by
 from nefia.config.kinds import kind_of
 from nefia.config.queue_worker import compared_stop_timeout, launcher_of_worker
 from nefia.config.schema.keys import values_of
 from nefia.config.schema.service_base import AUTO, RETRY
 from nefia.config.schema.top_level import SNAPSHOT_THRESHOLD
 from nefia.config.service_files import directory_of, files_in_keys, files_of, is_inside
+from nefia.config.service_graph import graph_of
 from nefia.config.tunnel.wg_quick import MAX_FILE_BYTES
 from nefia.config.validation.programs import CODE_KEYS, Argument, programs_run_by
 from nefia.node.monitors.applied_files import read_applied
@@ -258,7 +258,7 @@ def file_keys(config: Config, names: Collection[str]) -> set[str]:
     for service in (each for each in config.services if each.name in names):
         of_no_service = file_digests(evolve(config, services=()))
         keys |= file_digests(evolve(config, services=(service,))).keys() - of_no_service.keys()
-        keys |= {f"{path}/" for path in files_used_by(service, config.services)}
+        keys |= {f"{path}/" for path in graph_of(config.services).files_used_by(service)}
     return keys
 
 

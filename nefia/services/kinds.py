@@ -73,8 +73,6 @@ class Kind:
     """How long its start may take before `start_timeout` begins."""
     migrate_seconds: float = 0.0
     """How long its migration may take, or 0 if it has none."""
-    prepares_machine: bool = False
-    """Its start makes what any later service may need, such as an address or a schema."""
     failure_hint: Callable[[str], str] = lambda error: ""
     """Returns a clause with which to end one of its errors, or ""."""
     obstacle: Callable[[AddressMonitor], str] = lambda monitor: ""
@@ -114,21 +112,18 @@ def kind_of(config: Supervisable) -> Kind:
                 ready=config.ready,
                 before_start_seconds=config.before_start_timeout if config.before_start else 0.0,
                 migrate_seconds=config.migrate_timeout if config.migrate else 0.0,
-                prepares_machine=bool(config.migrate or config.before_start),
                 failure_hint=partial(failure_hint, config),
             )
         case HookConfig():
             return Kind(
                 fences=fencing_status.of_commands,
                 guarded=partial(HookService, config),
-                prepares_machine=True,
                 has_leftovers=False,  # The guard learns of these from `Promotions.orphans`.
             )
         case WireguardConfig():
             return Kind(
                 fences=fencing_status.in_kernel,
                 guarded=partial(TunnelLink, config),
-                prepares_machine=True,
                 needs_right_clock=True,
                 watch=lambda monitor: monitor.links.failure(
                     lambda: monitor.links.why_down(config.interface)
@@ -141,7 +136,6 @@ def kind_of(config: Supervisable) -> Kind:
             return Kind(
                 fences=fencing_status.in_kernel,
                 guarded=partial(AddressService, config),
-                prepares_machine=True,
                 obstacle=lambda monitor: monitor.why_no_link(config),
                 watch=lambda monitor: monitor.watch(config),
                 fence_without_guard=partial(remove_by_force, config),

@@ -9,8 +9,7 @@ failed start, a service holds up only those that need it. Suppose that `broker` 
     bridge     waits for broker, and so does any service that needs bridge
     dhcp       gets its turn
 
-Without `requires`, a service needs each earlier one that prepares the machine, as a hook does, and
-each earlier one with which it shares files or data.
+`config.service_graph` says which services need which.
 
 A migration may take minutes. Meanwhile the later services start, unless the pushed version has
 changed them too: new code must not meet the old schema. That also holds after it has failed.
@@ -21,10 +20,9 @@ Nothing here stops a service because another has failed: see `dependents` for th
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
-from nefia.config.schema.service_base import ServiceBase
-from nefia.config.sharing import Sharing
+from nefia.config.service_graph import graph_of
 from nefia.services import phases
-from nefia.services.supervised import Supervised
+from nefia.services.supervised import Supervised, graph_of_supervised
 
 
 class StartOrder:
@@ -34,7 +32,7 @@ class StartOrder:
         self._is_changed = is_changed
         self._listed: dict[str, Supervised] = {}
         """All services, by name."""
-        self._sharing = Sharing(())
+        self._graph = graph_of(())
         self._line: dict[Supervised, None] = {}
         self._with_turn: set[Supervised] = set()
         self._causes: dict[Supervised, Supervised] = {}
@@ -46,8 +44,7 @@ class StartOrder:
     def line_up(self, services: Iterable[Supervised], listed: Sequence[Supervised]) -> None:
         """Add `services` to the line, in the order of `listed`. `turns` must follow."""
         self._listed = {each.name: each for each in listed}
-        configs = (each.service.config for each in listed)
-        self._sharing = Sharing([each for each in configs if isinstance(each, ServiceBase)])
+        self._graph = graph_of_supervised(listed)
         in_line = {*self._line, *services}
         self._line = {each: None for each in listed if each in in_line}
         self._with_turn = set()
@@ -105,12 +102,11 @@ class StartOrder:
     def _needs(self, each: Supervised, earlier: Supervised) -> bool:
         if earlier.awaits_migration and self._is_changed(each.name):
             return True
-        requires = each.service.config.requires
-        if requires is not None:
-            return earlier.name in requires
-        if earlier.awaits_migration and not earlier.has_failed:
+        is_migrating = earlier.awaits_migration and not earlier.has_failed
+        if is_migrating and each.service.config.requires is None:
             return False
-        return earlier.prepares_machine or self._sharing.exists_between(each.name, earlier.name)
+        oneshots = [earlier.name] if earlier.runs_once else []
+        return self._graph.needs(each.name, earlier.name, oneshots)
 
 
 def _has_yet_to_run(required: Supervised) -> bool:

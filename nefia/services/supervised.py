@@ -1,11 +1,14 @@
 """What the supervisor knows about one service."""
 
+from collections.abc import Iterable
 from functools import cached_property
 
 import trio
 from attrs import define, field
 
 from nefia.api.services import MIGRATE_RUNS
+from nefia.config.schema.service_base import ServiceBase
+from nefia.config.service_graph import ServiceGraph, graph_of
 from nefia.services import phases
 from nefia.services.interface import Interruptible, MayRunOnce, Service, ServiceState, StartsInParts
 from nefia.services.kinds import kind_of
@@ -94,11 +97,9 @@ class Supervised:
         return kind_of(self.service.config).carries_clients
 
     @property
-    def prepares_machine(self) -> bool:
-        """True if the later services need it, unless they have `requires`."""
-        if isinstance(self.service, MayRunOnce):
-            return self.service.runs_once()
-        return kind_of(self.service.config).prepares_machine
+    def runs_once(self) -> bool:
+        """True for a unit with `Type=oneshot`, which later services need as they need a hook."""
+        return isinstance(self.service, MayRunOnce) and self.service.runs_once()
 
     # What follows from its phase.
 
@@ -143,3 +144,9 @@ class Supervised:
     def serves(self) -> bool:
         """True unless it causes downtime."""
         return self.is_as_wanted or self.awaits_jobs
+
+
+def graph_of_supervised(listed: Iterable[Supervised]) -> ServiceGraph:
+    """Return the graph of these services. It lacks those of a program that embeds the node."""
+    configs = (each.service.config for each in listed)
+    return graph_of(each for each in configs if isinstance(each, ServiceBase))

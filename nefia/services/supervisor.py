@@ -42,7 +42,7 @@ from nefia.base.errors import NotFound, ServiceFailed
 from nefia.config import ServiceConfig
 from nefia.config.queue_worker import job_seconds, planned_stop_seconds
 from nefia.services import phases
-from nefia.services.dependents import holds_up_dependents, providers_by_name
+from nefia.services.dependents import holds_up_dependents
 from nefia.services.interface import (
     BatchEnded,
     HealthSource,
@@ -57,7 +57,7 @@ from nefia.services.interface import (
 from nefia.services.kinds import kind_of
 from nefia.services.phases import OPERATOR_RESTARTS, OPERATOR_STOPS, Event, Phase
 from nefia.services.start_order import StartOrder
-from nefia.services.supervised import Supervised, check_says
+from nefia.services.supervised import Supervised, check_says, graph_of_supervised
 from nefia.state.cluster.placement import AUTO_FAILURES
 
 FIRST_RETRY_SECONDS = 0.5
@@ -114,8 +114,7 @@ class Supervisor:
         self._removed: list[Supervised] = []
         """The services that a reload has taken out of `all`, until nothing is left of them."""
         self._to_start = StartOrder(health.versions.is_changed)
-        self._providers = providers_by_name(self.all)
-        """The names of each dependent's providers."""
+        self._graph = graph_of_supervised(self.all)
         self._to_stop: list[Supervised] = []
         """The services that have to leave, in order. The first has its turn."""
         self._is_comparing = False
@@ -339,10 +338,10 @@ class Supervisor:
         """A worker is not awaited, since its jobs may take minutes, which would be downtime."""
 
         def is_awaited(each: Supervised) -> bool:
-            is_dependent = provider.name in self._providers.get(each.name, ())
+            is_dependent = provider.name in self._graph.providers.get(each.name, ())
             return is_dependent and not each.is_worker and each.phase in phases.STARTED
 
-        while self._providers and any(map(is_awaited, self._active)):
+        while self._graph.providers and any(map(is_awaited, self._active)):
             await self._advanced.wait()
 
     # Who waits, and whose turn it is.
@@ -375,7 +374,7 @@ class Supervisor:
         return Event.START
 
     def _missing_provider(self, each: Supervised) -> Supervised | None:
-        names = self._providers.get(each.name, ())
+        names = self._graph.providers.get(each.name, ())
         providers = (self._in_force(self.find(name)) for name in names)
         return next(filter(holds_up_dependents, providers), None)
 
@@ -452,7 +451,7 @@ class Supervisor:
 
     def _stop_dependents(self) -> None:
         """Stop each service whose provider has failed, or is about to stop or start."""
-        for each in self._active if self._providers else ():
+        for each in self._active if self._graph.providers else ():
             if each.phase in _AT_WORK and (provider := self._missing_provider(each)):
                 self._ask_to_stop(each, f"it restarts with {provider.name}")
 
@@ -761,7 +760,7 @@ class Supervisor:
             _log.info(
                 "services_changed", new=[e.name for e in added], old=[e.name for e in removed]
             )
-        self._providers = providers_by_name(self.all)
+        self._graph = graph_of_supervised(self.all)
         self._removed += reversed(removed)
         self._removed.sort(key=lambda each: each.position, reverse=True)
         for each in reversed(removed):
@@ -979,11 +978,7 @@ class Supervisor:
 
     def with_dependents(self, name: str) -> set[str]:
         """Return the names of the services that a stop of this one stops, with its own."""
-        found = {name}
-        for dependent, providers in self._providers.items():  # They are in the list's order.
-            if not found.isdisjoint(providers):
-                found.add(dependent)
-        return found
+        return {name, *self._graph.restarting_with([name])}
 
     def _status_of(self, each: Supervised) -> ServiceStatus:
         hold = self._hold() if each.phase is Phase.BLOCKED else ""

@@ -2,8 +2,8 @@
 
 import pytest
 
-from nefia.config.files.users import files_used_by
 from nefia.config.schema.services import CommandConfig, HookConfig
+from nefia.config.service_graph import graph_of
 
 WEB = CommandConfig(name="web", run=("gunicorn",), files=("/opt/my shop", "/srv/app/src"))
 
@@ -28,9 +28,9 @@ WEB = CommandConfig(name="web", run=("gunicorn",), files=("/opt/my shop", "/srv/
 )
 def test_a_command_uses_the_files_in_which_it_works(keys, used):
     worker = CommandConfig(**{"name": "worker", "run": ("celery",)} | keys)
-    assert files_used_by(worker, [WEB, worker]) == used
+    assert graph_of([WEB, worker]).files_used_by(worker) == used
 
 
 def test_a_hook_uses_the_files_that_it_runs():
     migrate = HookConfig(name="migrate", on_promote=("/srv/app/src/manage.py", "migrate"))
-    assert files_used_by(migrate, [migrate, WEB]) == ["/srv/app/src"]
+    assert graph_of([migrate, WEB]).files_used_by(migrate) == ["/srv/app/src"]

@@ -228,15 +228,15 @@ DATA_MUTANTS = (
     ),
     _mutant(
         "a service runs on through the restart of its provider",
-        "nefia/services/dependents.py",
-        "if sharing.exists_between(config.name, earlier.name):",
+        "nefia/config/service_graph.py",
+        "if is_allowed and earlier in sharing[name]:",
         "if False:",
         "tests/node/test_node_dependents.py",
     ),
     _mutant(
         "a provider does not wait for the stop of its dependents",
         "nefia/services/supervisor.py",
-        "while self._providers and any(map(is_awaited, self._active)):",
+        "while self._graph.providers and any(map(is_awaited, self._active)):",
         "while False:",
         "tests/node/test_node_dependents.py",
     ),

@@ -1,14 +1,14 @@
 """Works out which services a version changes, since its trial is about those alone."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Any, Self
 
 import msgspec
 from attrs import evolve, frozen
 
 from nefia.config.files.contents import digest_of_content
-from nefia.config.files.sets import Entry, is_within
-from nefia.config.files.users import files_used_by
+from nefia.config.files.sets import Entry
+from nefia.config.files.users import lineage
 from nefia.config.loader import services_in_text
 from nefia.config.parsing.services_block import same
 from nefia.config.push.bundle import digest_of
@@ -16,6 +16,7 @@ from nefia.config.push.plan import PushPlan
 from nefia.config.schema.services import ServiceConfig
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import files_in_keys, named_paths
+from nefia.config.service_graph import graph_of
 
 
 @frozen
@@ -47,9 +48,10 @@ class Outline:
         paths = {path for path, _ in new.files.items() - self.files.items()}
         paths |= {path for path, _ in new.entries.items() ^ self.entries.items()}
         services = services_in_text(config, plan.text)
+        changed |= graph_of(services).using(paths)
+        changed_and_above = {top for path in paths for top in lineage(path)}
         for service in services:
-            tops = {*_paths_of(config, plan, service, services)}
-            if any(is_within(path, top) for path in paths for top in tops):
+            if not changed_and_above.isdisjoint(_paths_of(config, plan, service)):
                 changed.add(service.name)
         return changed
 
@@ -60,10 +62,7 @@ def _digest_of_entry(entry: Entry) -> bytes:
     return digest_of(msgspec.msgpack.encode(facts))
 
 
-def _paths_of(
-    config: Config, plan: PushPlan, service: ServiceConfig, services: Sequence[ServiceConfig]
-) -> Iterator[str]:
+def _paths_of(config: Config, plan: PushPlan, service: ServiceConfig) -> Iterator[str]:
     yield from map(str, files_in_keys([service]))
     yield from map(str, named_paths(evolve(config, services=(service,))))
-    yield from files_used_by(service, services)
     yield from (path for it in plan.file_sets if it.service == service.name for path in it.paths)

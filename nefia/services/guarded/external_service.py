@@ -21,10 +21,10 @@ from nefia.config import ServiceConfig
 from nefia.config.confinement import is_confined
 from nefia.config.environment import with_env_file
 from nefia.config.files import reading
-from nefia.config.files.users import files_used_by
 from nefia.config.queue_worker import works_for_own_daemon
 from nefia.config.schema.services import AddressConfig, CommandConfig, HookConfig, WireguardConfig
 from nefia.config.schema.systemd import SystemdConfig
+from nefia.config.service_graph import graph_of
 from nefia.config.tunnel.wg_quick import read_tunnel_file
 from nefia.guard import STATE_DIR
 from nefia.guard.commands import find_account
@@ -197,7 +197,7 @@ class ExternalService[C: ServiceConfig]:
         if not (self.runs_scripts or self.config.units):
             return {}
         services = self._services_with_its_files()
-        paths = files_used_by(self.config, services)
+        paths = graph_of(services).files_used_by(self.config)
         return await self._read(reading.digests, paths, services) if paths else {}
 
     def _services_with_its_files(self) -> Sequence[ServiceConfig]:
