@@ -1,51 +1,15 @@
 """`config push --file` packs what a copy to the live path would give, and leaves that alone."""
 
-import json
 import shutil
 
 import pytest
 
 from nefia.base.errors import InvalidArgument, InvalidConfiguration
-from nefia.cli.config.staging import staged_bundle
-from nefia.config import load
-from nefia.config.push.bundle import Bundle, pack
+from tests.cli.builds import SCRIPT, Build, write
 from tests.config.pushed_files import as_root, with_namespaces
 from tests.config.pushed_files import open_directory as open_directory
 
 pytestmark = [pytest.mark.slow, as_root, with_namespaces]
-SCRIPT = "#!/bin/sh\nexec sleep {}\n"
-
-
-class Build:
-    """Root runs `live/run` with the variables of `live/.env`. `dist` is private, like mktemp's."""
-
-    def __init__(self, directory):
-        self.live = directory / "live"
-        self.dist = directory / "dist"
-        self.live.mkdir(mode=0o755)
-        self.dist.mkdir(mode=0o700)
-        for place, seconds in ((self.live, 1), (self.dist, 2)):
-            write(place / "run", SCRIPT.format(seconds), 0o755)
-            write(place / ".env", "TOKEN=old", 0o600)
-        write(self.live / "removed", "")
-        web = {"name": "web", "kind": "command", "run": [f"{self.live}/run"]}
-        web |= {"files": [str(self.live)], "env_file": f"{self.live}/.env", "accept_local_data": []}
-        path = directory / "etc/nefia.yaml"
-        path.parent.mkdir()
-        write(path, json.dumps({"services": [web]}), 0o600)
-        self.config = load(path, state_dir=str(directory / "state"), environ={}, is_root=True)
-
-    def staged(self, more=None):
-        sources = {str(self.live): str(self.dist), **(more or {})}
-        return staged_bundle(self.config, sources, force=False)
-
-    def present(self):
-        return Bundle.decode(pack(self.config, b""))
-
-
-def write(path, text, mode=0o644):
-    path.write_text(text)
-    path.chmod(mode)
 
 
 @pytest.fixture
@@ -89,7 +53,7 @@ def test_the_first_deployment_needs_no_live_directory(build):
         (lambda dist: shutil.chown(dist / "run", "nobody"), "live/run"),
         (lambda dist: write(dist / "run", "#!/bin/sh\ndocker run web\n", 0o755), "accept_unfenced"),
         (lambda dist: (dist / ".env").unlink(), "live/.env"),
-        (lambda dist: write(dist / "db", "SQLite format 3\0"), "live/db"),
+        (lambda dist: (dist / "back").symlink_to(dist / "run"), "live/back leads to"),
         (lambda dist: (dist / "run").chmod(0o4755), "dist/run"),
     ],
 )

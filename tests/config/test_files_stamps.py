@@ -9,7 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nefia.config.files import reading, stamps
-from nefia.config.files.data import SQLITE_HEADER, data_in_files
+from nefia.config.files.data import data_in_files
+from nefia.config.files.databases import SQLITE_HEADER
 from nefia.config.files.sets import is_within, rebased
 from nefia.config.schema.services import CommandConfig
 

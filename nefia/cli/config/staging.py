@@ -21,12 +21,14 @@ from nefia.base.errors import Internal, InvalidArgument, InvalidConfiguration, N
 from nefia.base.secret_files import UnusableFile
 from nefia.base.system import module_command
 from nefia.base.text import listed, quoted
+from nefia.cli.config.build_paths import require_movable
 from nefia.config.environment import with_env_file
 from nefia.config.files.changes import changes_of
 from nefia.config.files.data import DataRules, data_in, refuse
+from nefia.config.files.databases import as_built
 from nefia.config.files.places import failing_as, real_path
 from nefia.config.files.reading import Reader
-from nefia.config.files.sets import Entry, FileSet, is_within
+from nefia.config.files.sets import Entry, FileSet, entries_of, is_within
 from nefia.config.files.validator import run_in_view
 from nefia.config.loader import load
 from nefia.config.push import DIRECTORY
@@ -57,6 +59,8 @@ def staged_bundle(config: Config, sources: Mapping[str, str], *, force: bool) ->
     reader = Reader()
     # One listed path may lie within another, as an `env_file` does. Then the inner one comes last.
     sets = [_set_of(config, reader, path, sources[path]) for path in sorted(sources)]
+    tops = [top for each in config.services for top in each.all_files]
+    require_movable(entries_of(sets), sources.values(), tops)
     refuse(data_in(sets, DataRules.of(config.services)))
     changes = changes_of(config, sets, ())
     records = directory_of(config) / DIRECTORY
@@ -92,7 +96,7 @@ def _set_of(config: Config, reader: Reader, path: str, source: str) -> FileSet:
         raise InvalidArgument(f"{quoted(source)}, the source for {path}, does not exist")
     with failing_as(path, "read"):
         entries[path] = _top(entries[path], real_path(config, path))
-    return FileSet(owner, (path,), entries)
+    return FileSet(owner, (path,), as_built(entries))
 
 
 def _top(source: Entry, live: Path) -> Entry:

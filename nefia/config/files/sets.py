@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Literal
 
 import msgspec
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from nefia.config.files.contents import Content
@@ -45,6 +46,8 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
     user: str
     group: str
     """The owners are names, since numbers differ between machines."""
+    is_built_database: bool | UnsetType = UNSET
+    """It is an SQLite database that counts as code: see `databases`."""
 
     @property
     def target(self) -> str:

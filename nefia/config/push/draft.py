@@ -13,10 +13,10 @@ from attrs import frozen
 from msgspec import UNSET, UnsetType
 
 from nefia.base.errors import Conflict, NefiaError
-from nefia.base.feature_levels import TRIALS_LEVEL
-from nefia.base.text import format_size
+from nefia.base.feature_levels import LEVEL_OF_0_12, TRIALS_LEVEL
+from nefia.base.text import format_size, is_printable
 from nefia.config.data_places import Place, local_data_of, places_by_service
-from nefia.config.files.sets import SMALL_BYTES, SMALL_ENTRIES, contents_of
+from nefia.config.files.sets import SMALL_BYTES, SMALL_ENTRIES, contents_of, entries_of
 from nefia.config.kinds import kind_of
 from nefia.config.loader import load, services_in_text
 from nefia.config.push import bundle
@@ -152,7 +152,13 @@ def _require_signed_bytes(running: Config, data: bytes, digest: bytes) -> None:
 def _levels(plan: PushPlan) -> dict[str, int]:
     sections = (each for each in plan.services() if isinstance(each, dict))
     used = {key for section in sections for key in section}
-    return {key: level for key, level in KEY_LEVELS.items() if key in used}
+    levels = {key: level for key, level in KEY_LEVELS.items() if key in used}
+    entries = entries_of(plan.file_sets)
+    if any(entry.is_built_database for entry in entries.values()):
+        levels["files: with a database of a build"] = LEVEL_OF_0_12
+    if not all(map(is_printable, entries)):
+        levels["files: with an invisible character in a name"] = LEVEL_OF_0_12
+    return levels
 
 
 def _services_with(key: str, plan: PushPlan) -> tuple[str, ...]:

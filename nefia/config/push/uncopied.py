@@ -25,7 +25,7 @@ from nefia.base.text import is_printable
 from nefia.config import edits
 from nefia.config.compared import ELF, is_compared
 from nefia.config.environment import search_path
-from nefia.config.files.data import SQLITE_HEADER
+from nefia.config.files.databases import SQLITE_HEADER
 from nefia.config.kinds import kind_of
 from nefia.config.push.plan import PushPlan
 from nefia.config.schema.services import ServiceConfig
