@@ -18,7 +18,8 @@ RELEASE = "bookworm"
 PACKAGES = (
     "linux-image-amd64 kmod systemd systemd-sysv udev dbus apparmor procps tzdata "
     "wireguard-tools nftables iptables iproute2 conntrack conntrackd ethtool "
-    "iputils-ping iputils-arping tcpdump curl nginx-light openssh-client openssh-server"
+    "iputils-ping iputils-arping tcpdump curl nginx-light openssh-client openssh-server "
+    "nfs-kernel-server samba cifs-utils postgresql mariadb-server redis-server"
 )
 UNUSED_MODULES = (
     "sound",
@@ -66,7 +67,7 @@ echo 'import anyio, hypothesis.stateful, hypothesis.strategies' > /tmp/test_warm
 echo 'def test(): pass' >> /tmp/test_warm.py
 /usr/local/bin/pytest -qq -p no:cacheprovider /tmp/test_warm.py
 systemd-machine-id-setup
-systemctl --quiet disable nginx conntrackd ssh
+systemctl --quiet disable nginx conntrackd ssh nfs-server smbd nmbd postgresql mariadb redis-server
 """
 
 
@@ -95,7 +96,7 @@ def system_disk() -> Path:
             root, unfinished = Path(name) / "root", Path(name) / "disk"
             with layer(base, root):
                 _install(root, packages)
-                _make_disk(root, unfinished, "3G")
+                _make_disk(root, unfinished, "4G")
             unfinished.rename(disk)
     return disk
 
