@@ -113,7 +113,7 @@ PURE_IMPORTS = {
                 "typing",
             }
         )
-        for module in ("state_machine", "lifecycle", "plan", "stop_budget")
+        for module in ("state_machine", "lifecycle", "plan", "stop_budget", "syncs")
     },
 }
 """The modules that the pure packages may import besides nefia. There is no clock, file, socket,

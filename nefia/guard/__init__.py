@@ -4,8 +4,9 @@ A daemon that is frozen, deadlocked, suspended or killed cannot stop its service
 starts and stops them, and it stops them by itself when the lease ends. It imports little, so that
 it stays small and in memory, and it never blocks. See docs/design/guarantees.md.
 
-* `state_machine` decides until when services may run, `lifecycle` what each service does next, and
-  `fence_proof` when to prove that a tenure is over. They are pure, and return `effects`.
+* `state_machine` decides until when services may run, `lifecycle` what each service does next,
+  `syncs` when their shares have all their writes, and `fence_proof` when to prove that a tenure is
+  over. They are pure, and return `effects`.
 * `stop_budget` divides the time in which the services must end.
 * `loop` performs the effects, through the kernel interfaces in `nefia.linux`. It leaves the calls
   that may wait for a lock to `lock_threads`.

@@ -132,6 +132,14 @@ class TakeCensus:
 
 
 @frozen
+class MeasureSync:
+    """Find out how much a mount has yet to write, and report that to `TenureMachine.measured`."""
+
+    run: int
+    mount_point: str
+
+
+@frozen
 class SendProof:
     """Send the secret of a finished tenure to the other members."""
 
@@ -180,6 +188,7 @@ Effect: TypeAlias = (
     | FenceResources
     | RenewLease
     | TakeCensus
+    | MeasureSync
     | SendProof
     | SendToDaemon
     | NoteStart

@@ -18,7 +18,7 @@ from msgspec import Struct
 from nefia.base.accounts import Account
 from nefia.base.errors import NefiaError
 
-VERSION = 14
+VERSION = 15
 """Raise this with every change to a message. `GuardHello` must stay as it is."""
 SOCKET_NAME = "guard.sock"
 LOCK_NAME = "guard.lock"
@@ -121,6 +121,14 @@ class ProjectFacts(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
     """The time limit of its planned stop."""
 
 
+class Share(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
+    """A mounted file system that has some of a service's `shared_data`."""
+
+    mount_point: str
+    directory: str
+    """A directory in it that root can open. If it is empty, all file systems are synced."""
+
+
 class Start(_Message, frozen=True, tag="start"):
     """Start a service. The answer comes when it is ready or has failed to start."""
 
@@ -140,6 +148,8 @@ class Start(_Message, frozen=True, tag="start"):
     They are started with it."""
     is_oneshot: bool = False
     """The unit of a `systemd` service has Type=oneshot."""
+    shares: tuple[Share, ...] = ()
+    """They are synced when the service has ended."""
 
 
 class Finish(_Message, frozen=True, tag="finish"):
@@ -171,6 +181,13 @@ class Fence(_Message, frozen=True, tag="fence"):
     """End a service by force. There is no answer."""
 
     name: str
+
+
+class Sync(_Message, frozen=True, tag="sync"):
+    """Ask for an answer once a share has all that the services wrote before they ended."""
+
+    seq: int
+    share: Share
 
 
 class Ask(_Message, frozen=True, tag="ask"):
@@ -208,6 +225,7 @@ ToGuard: TypeAlias = (
     | Stop
     | Interrupt
     | Fence
+    | Sync
     | Ask
     | AskTail
     | AskOpenFiles
@@ -321,6 +339,12 @@ class Over(_Message, frozen=True, tag="over"):
     kept: tuple[str, ...] = ()
 
 
+class Unsynced(_Message, frozen=True, tag="unsynced"):
+    """The shares that an earlier daemon's services have left unsynced. It follows the hello."""
+
+    shares: tuple[Share, ...]
+
+
 class FencingSupport(Struct, frozen=True, forbid_unknown_fields=True, gc=False):
     """The mechanisms that this machine gives the guard to end processes."""
 
@@ -353,7 +377,17 @@ class Statuses(_Message, frozen=True, tag="statuses"):
 
 
 FromGuard: TypeAlias = (
-    GuardHello | Answered | Pledged | LeaseHeld | Failed | Gone | Ending | Fenced | Over | Statuses
+    GuardHello
+    | Answered
+    | Pledged
+    | LeaseHeld
+    | Failed
+    | Gone
+    | Ending
+    | Fenced
+    | Over
+    | Unsynced
+    | Statuses
 )
 
 _encoder = msgspec.json.Encoder(enc_hook=str)

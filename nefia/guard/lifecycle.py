@@ -39,6 +39,7 @@ from nefia.guard.effects import (
 )
 from nefia.guard.ipc import Failed, Gone
 from nefia.guard.plan import Plan, Run, Step
+from nefia.guard.syncs import Syncs
 
 MAX_STOPS_WAITING = 4
 """The number of `Stop` requests that may wait for one service."""
@@ -154,7 +155,7 @@ class Lifecycle:
 class Lifecycles:
     """A set of services that share a lease, and that are not gone yet."""
 
-    def __init__(self, out: EffectQueue) -> None:
+    def __init__(self, out: EffectQueue, syncs: Syncs) -> None:
         self.lease_end = -math.inf
         """Nothing may be started from this time on. It is -infinity outside a tenure."""
         self.extension = 0.0
@@ -163,6 +164,7 @@ class Lifecycles:
         """No clean-up may begin, because all services are being ended together."""
         self._services: dict[str, Lifecycle] = {}
         self._out = out
+        self._syncs = syncs
         self._numbers = out.numbers
 
     def __bool__(self) -> bool:
@@ -315,11 +317,15 @@ class Lifecycles:
             self._fence(service)
         return left
 
+    def report_all_gone(self) -> None:
+        assert self.all_fenced
+        for service in self._services.values():
+            self._report_gone(service)
+
     def clean_up_all(self) -> None:
         assert self.all_fenced
         self.cleaning_waits = False
         for service in list(self._services.values()):
-            self._report_gone(service)
             self._clean_up(service, service.plan.after)
 
     def seen(self, census: Census) -> None:
@@ -561,10 +567,13 @@ class Lifecycles:
     def _report_gone(self, service: Lifecycle) -> None:
         if not service.is_gone:
             service.is_gone = True
+            self._syncs.begin(service.plan.shares)
             self._out.send(Gone(service.name, is_cleaned_up=False))
 
     def _forget(self, service: Lifecycle) -> None:
         del self._services[service.name]
+        if any(isinstance(step, Run) and step.is_hook for step in service.plan.after):
+            self._syncs.begin(service.plan.shares)  # Its `on_demote` may have written there too.
         stop_error = service.stop_error if service.stop_seqs else ""
         self._out.send(Gone(service.name, True, service.clean_up_error, stop_error))
         self._out.census_soon()

@@ -33,6 +33,7 @@ from nefia.guard.effects import (
     Kill,
     KillAll,
     LogEvent,
+    MeasureSync,
     NoteEnd,
     NoteStart,
     RenewLease,
@@ -67,6 +68,7 @@ from nefia.guard.ipc import (
     Start,
     Statuses,
     Stop,
+    Sync,
     ToGuard,
 )
 from nefia.guard.kinds import kernel_lease
@@ -86,7 +88,7 @@ from nefia.guard.plan import KernelLock, Plan
 from nefia.guard.processes import CLOSED, Child, Children
 from nefia.guard.state_machine import TenureMachine
 from nefia.guard.watchdog import Watchdog
-from nefia.linux import nftables
+from nefia.linux import mounts, nftables
 from nefia.linux.syscalls import BootTimer, KillTimer, boottime
 
 MAX_ROUNDS = 64
@@ -300,6 +302,8 @@ class GuardLoop:
                 machine.interrupt(now, name, reason)
             case Fence(name):
                 machine.fence(now, name)
+            case Sync(seq, share):
+                machine.sync(now, seq, share)
             case Ask(only):
                 plans = {name: plan for name, plan in machine.running.items() if only in ("", name)}
                 shown = {name: self._status(plan) for name, plan in plans.items()}
@@ -416,6 +420,8 @@ class GuardLoop:
                 self._renew(plan, lease_end, extension)
             case TakeCensus(plans):
                 self._machine.seen(boottime(), self._census(plans))
+            case MeasureSync():
+                self._measure(effect)
             case SendProof(secret):
                 self._notifier.send(secret)
             case SendToDaemon(message):
@@ -444,6 +450,18 @@ class GuardLoop:
         settled = plans.keys() - pending
         present = frozenset(run for run in settled if self._is_present(plans[run]))
         return Census(running, present, has_unattributed, pending)
+
+    def _measure(self, sync: MeasureSync) -> None:
+        found: list[int] = []
+
+        def look() -> None:
+            found.append(mounts.backlog_of(sync.mount_point))
+
+        def report(_error: str) -> None:
+            for backlog in found:
+                self._machine.measured(boottime(), sync.run, backlog)
+
+        self._looks.submit(KernelLock.MOUNTS, sync.run, partial(_try, look), report)
 
     def _spawn(self, spawn: Spawn) -> None:
         if spawn.not_after < math.inf:  # A guard that only cleans up needs none.

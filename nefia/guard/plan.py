@@ -12,7 +12,7 @@ from attrs import field, frozen
 
 from nefia.base.accounts import Account
 from nefia.config.schema.service_base import Declared
-from nefia.guard.ipc import PlanStatus
+from nefia.guard.ipc import PlanStatus, Share
 
 
 class KernelLock(Enum):
@@ -26,6 +26,8 @@ class KernelLock(Enum):
     """Reading a file waits for as long as its disk does not answer."""
     PROCESSES = "processes"
     """A look at another process's files waits for its exec, and for each of their disks."""
+    MOUNTS = "mounts"
+    """Reading the list of mounts waits for each mount that is being changed."""
 
 
 @frozen
@@ -147,6 +149,10 @@ class Plan:
     """The working directory of the commands. None means the guard's."""
     declared: Declared = field(factory=Declared)
     """The directories of the commands' data."""
+    shares: tuple[Share, ...] = ()
+    """The file systems to sync once the service has ended (`syncs`)."""
+    may_unmount: bool = False
+    """Its clean-up may unmount a later service's share, which fails during a sync."""
     is_confined: bool = False
     """The commands can write no lasting data elsewhere."""
     environment: Mapping[str, str] = field(factory=dict)

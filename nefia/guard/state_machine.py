@@ -15,7 +15,8 @@ order. `deadline` says when `tick` is due. These rules hold for any order of eve
 * Until that fence is done a kill timer is armed, so the kernel kills a guard that is too late.
 * The tenure is over, and another may begin, only when a census finds nothing, not even a call that
   still waits in the kernel.
-* Its secret is sent only then, and only once the daemon's process has ended (`fence_proof`).
+* Its secret is sent only then, and only once the daemon's process has ended (`fence_proof`) and the
+  services' shares are synced (`syncs`).
 
 A tenure that ends only because its lease ran out has **lapsed**. The running services that have a
 lease in the kernel are then **kept**. They get a stage of their own, to which the same rules apply
@@ -30,13 +31,26 @@ from attrs import define
 
 from nefia.guard.effects import Census, Effect, EffectQueue, KillAll, SetKillTimer, TakeCensus
 from nefia.guard.fence_proof import TenureProof
-from nefia.guard.ipc import MAX_LEASE_SECONDS, Ending, Fenced, LeaseHeld, Over, Pledged
+from nefia.guard.ipc import (
+    MAX_LEASE_SECONDS,
+    Ending,
+    Fenced,
+    LeaseHeld,
+    Over,
+    Pledged,
+    Share,
+    Unsynced,
+)
 from nefia.guard.lifecycle import Lifecycles, ServiceSpec
 from nefia.guard.plan import Plan
 from nefia.guard.stop_budget import FENCE_AT, FENCE_TAKES, KEPT_BUDGET, extension_of
+from nefia.guard.syncs import Syncs
 
 LEFTOVERS_SECONDS = 10.0
 """The time limit for removing one service's leftovers."""
+UNMOUNT_WAIT_SECONDS = 2.0
+"""How long after the fence a clean-up that may unmount a share waits for the syncs. It must not
+wait for a server that is cut off, since it may have a route or an address to give up."""
 LEASE_ENDED = "the lease has ended"
 
 
@@ -90,7 +104,8 @@ class TenureMachine:
         self.leaving = False
         """The guard has been told to exit."""
         self._out = EffectQueue(now)
-        self._services = Lifecycles(self._out)
+        self._syncs = Syncs(self._out)
+        self._services = Lifecycles(self._out, self._syncs)
         """The services of the tenure, or the leftovers that are being removed."""
         self._tenure: _Stage | None = None
         self._kept: _Stage | None = None
@@ -109,7 +124,7 @@ class TenureMachine:
     def deadline(self) -> float:
         """The time at which `tick` is due, or infinity."""
         dues = [each.due for each in self._stages] + [each.due for each in self._all_services]
-        return min(*dues, self._out.census_at, self._proof.due)
+        return min(*dues, self._out.census_at, self._proof.due, self._syncs.due)
 
     @property
     def lease_end(self) -> float:
@@ -132,8 +147,9 @@ class TenureMachine:
 
     @property
     def may_exit(self) -> bool:
-        """True once the guard was told to exit, nothing is left, and no proof is pending."""
-        return self.leaving and self.is_idle and self._proof.due == math.inf
+        """True once the guard was told to exit, and no service, sync or proof is pending."""
+        is_pending = self._syncs.are_under_way or self._proof.due < math.inf
+        return self.leaving and self.is_idle and not is_pending
 
     def take(self) -> list[Effect]:
         """Return the effects since the last call."""
@@ -168,6 +184,9 @@ class TenureMachine:
         self._last_seq = 0
         self.newest_term = -1  # Its data directory may belong to another cluster by now.
         self._proof.daemon_connected()
+        in_use = (share for plan in self.plans for share in plan.shares)
+        if shares := tuple(dict.fromkeys([*self._syncs.unsynced, *in_use])):
+            self._out.send(Unsynced(shares))
         return ""
 
     def disconnect(self, now: float) -> None:
@@ -176,6 +195,7 @@ class TenureMachine:
         self._out.connected = False
         for services in self._all_services:
             services.forget_requests()
+        self._syncs.forget_requests()
         self._end("the daemon has gone")
 
     def daemon_ended(self, now: float) -> None:
@@ -247,6 +267,10 @@ class TenureMachine:
         self._advance_time(now)
         self._holder_of(name).fence(name)
 
+    def sync(self, now: float, seq: int, share: Share) -> None:
+        self._advance_time(now)
+        self._syncs.ask(seq, share)
+
     def clean(self, now: float, seq: int, plans: Mapping[str, Plan]) -> None:
         """Remove an earlier guard's leftovers of these services.
 
@@ -277,6 +301,14 @@ class TenureMachine:
         self._out.census_soon()
         for services in self._all_services:
             services.done(number, failed=failed, detail=detail)
+        if number in self._syncs.runs:
+            self._syncs.done(number, failed=failed, detail=detail)
+            self._prove_if_over()
+
+    def measured(self, now: float, run: int, backlog: int) -> None:
+        """Take the result of `MeasureSync`."""
+        self._advance_time(now)
+        self._syncs.measured(run, backlog)
 
     def reaped(self, now: float) -> None:
         """Note the end of something without a number: an indirect descendant, or a fence's call."""
@@ -301,6 +333,7 @@ class TenureMachine:
         self._advance_time(now)
         for services in self._all_services:
             services.tick()
+        self._syncs.tick()
         if now >= self._out.census_at:
             self._request_census()
         if now >= self._proof.due:
@@ -357,7 +390,7 @@ class TenureMachine:
         self._has_lapsed = True
         names = self._services.keepable() if extension else []
         if names:
-            kept = Lifecycles(self._out)
+            kept = Lifecycles(self._out, self._syncs)
             kept.lease_end, kept.extension = tenure.lease_end, extension
             self._services.move_to(kept, names)
             self._kept = _Stage(kept, tenure.term, tenure.lease_end + extension, KEPT_BUDGET)
@@ -388,7 +421,7 @@ class TenureMachine:
 
     def _runs_outside(self, stage: _Stage) -> frozenset[int]:
         others = (each for each in self._all_services if each is not stage.services)
-        return frozenset(run for each in others for run in each.runs)
+        return frozenset(run for each in others for run in each.runs) | self._syncs.runs
 
     def _kill_all(self, stage: _Stage) -> None:
         self._out.add(KillAll(spared=self._runs_outside(stage)))
@@ -413,6 +446,9 @@ class TenureMachine:
         if not stage.is_cleaning and stage.services.all_fenced and census.is_empty:
             if not stage.is_fenced:
                 self._note_fenced(stage)
+            stage.services.report_all_gone()
+            if self._unmount_must_wait(stage):
+                return
             stage.is_cleaning = True
             stage.services.clean_up_all()
             self._out.census_soon()
@@ -421,6 +457,11 @@ class TenureMachine:
         elif stage.is_fenced and not (stage.is_cleaning and stage.services):
             self._kill_all(stage)  # A clean-up may have left unattributed processes.
 
+    def _unmount_must_wait(self, stage: _Stage) -> bool:
+        may_unmount = any(plan.may_unmount for plan in stage.services.plans)
+        is_early = self._out.now < stage.fence_at + UNMOUNT_WAIT_SECONDS
+        return may_unmount and is_early and self._syncs.are_under_way
+
     def _forget(self, stage: _Stage) -> None:
         if stage is self._kept:
             self._kept = None
@@ -428,6 +469,10 @@ class TenureMachine:
             self._tenure = None
         if not self._stages:
             self._out.log("tenure_over", term=stage.term)
+        self._prove_if_over()
+
+    def _prove_if_over(self) -> None:
+        if not (self._stages or self._syncs.unsynced):
             self._proof.tenure_over(self._out.now)
 
     def _report_over(self) -> None:

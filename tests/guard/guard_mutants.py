@@ -7,10 +7,15 @@ from types import ModuleType
 import pytest
 from attrs import frozen
 
-from nefia.guard import lifecycle, state_machine, stop_budget
+from nefia.guard import lifecycle, state_machine, stop_budget, syncs
 from nefia.guard.state_machine import TenureMachine
 
-_MODULES = {"state_machine": state_machine, "lifecycle": lifecycle, "stop_budget": stop_budget}
+_MODULES = {
+    "state_machine": state_machine,
+    "lifecycle": lifecycle,
+    "stop_budget": stop_budget,
+    "syncs": syncs,
+}
 
 
 @frozen
@@ -148,9 +153,16 @@ MUTANTS = (
     Mutant(
         "the proof waits for the kept services",
         "state_machine",
-        "        if not self._stages:\n",
-        "        if not self._tenure:\n",
+        "if not (self._stages or self._syncs.unsynced):",
+        "if not (self._tenure or self._syncs.unsynced):",
     ),
+    Mutant("the proof waits for the syncs", "state_machine", " or self._syncs.unsynced", ""),
+    Mutant("no tenure's end kills a sync", "state_machine", " | self._syncs.runs", ""),
+    Mutant(
+        "a service's end begins a sync", "lifecycle", "self._syncs.begin(service.plan.shares)", "0"
+    ),
+    Mutant("a sync covers only earlier writes", "syncs", "elif sync.is_outdated:", "elif False:"),
+    Mutant("a failed sync is none", "syncs", "            if failed:", "            if False:"),
     Mutant(
         "`Over`, and so `released`, waits for kept services that end",
         "state_machine",

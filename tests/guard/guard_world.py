@@ -27,10 +27,11 @@ from nefia.guard.effects import (
     TakeCensus,
     Terminate,
 )
-from nefia.guard.ipc import Answered, Ending, FromGuard, Gone, LeaseHeld, Over, Pledged
+from nefia.guard.ipc import Answered, Ending, FromGuard, Gone, LeaseHeld, Over, Pledged, Share
 from nefia.guard.lifecycle import ServiceSpec
 from nefia.guard.plan import Do, Plan, Run
 from nefia.guard.state_machine import TenureMachine
+from nefia.guard.syncs import OUTPUT_NAME
 
 NAMES = ("app", "link", "hook")
 STARTING = frozenset({"start", "main", "leftover", "link"})
@@ -43,6 +44,8 @@ KEPT_BUDGET = 0.2
 """What the manual leaves of the stop budget for a kept link."""
 STOP_TIMEOUT = 1.0
 MAX_ROUNDS = 1000
+SHARE = Share("/mnt/nas", "/mnt/nas")
+"""The service `app` writes to it."""
 
 
 class Violation(AssertionError):
@@ -118,6 +121,11 @@ class World:
         """The guard has been told to exit."""
         self.pending: list[CallAction] = []
         """The calls that have begun, and wait for a lock in the kernel."""
+        self.syncs: dict[int, int] = {}
+        """The sync commands that run, each with the value of `writers` at its start."""
+        self.writers = 0
+        """Counts the processes of `app` that have ended. Each has left writes in the cache."""
+        self.synced_writers = 0
         self.daemon = Daemon()
         self.log: list[str] = []
         self.late = False
@@ -183,6 +191,8 @@ class World:
                 self.end(lambda p: p.run == run and self.now >= p.unkillable_until)
             case KillAll(spared):
                 self.check_spared(spared)
+                if not self.syncs.keys() <= spared:
+                    raise Violation("a sync is killed with the services")
                 self.end(lambda p: p.run not in spared and self.now >= p.unkillable_until)
             case FenceResources(_, plan):
                 plan.fence()
@@ -223,6 +233,7 @@ class World:
 
     def census(self, plans: Mapping[int, Plan]) -> Census:
         running = frozenset(process.run for process in self.processes if process.run)
+        running |= frozenset(self.syncs)
         present = frozenset(run for run, plan in plans.items() if plan.is_present())
         has_unattributed = any(process.run == 0 for process in self.processes)
         return Census(running, present, has_unattributed, frozenset(e.run for e in self.pending))
@@ -230,6 +241,12 @@ class World:
     def spawn(self, spawn: Spawn) -> None:
         if self.now >= spawn.not_after:
             self.machine.done(self.now, spawn.number, failed=True, detail="too late")
+            return
+        if spawn.service == OUTPUT_NAME:
+            self.say("a sync begins")
+            self.syncs[spawn.number] = self.writers
+            if self.random.random() < 0.7:
+                self.syncs_end()
             return
         what, service = spawn.argv
         self.begins(what, service)
@@ -257,10 +274,20 @@ class World:
         self.processes = [process for process in self.processes if process not in ended]
         for process in ended:
             self.say(f"{process.what} of {process.service} ends")
+            self.writers += process.service == "app" and process.run != 0
             if process.number is None:
                 self.machine.reaped(self.now)
             else:
                 self.machine.done(self.now, process.number, failed=failed, detail="it ended")
+
+    def syncs_end(self) -> None:
+        for number, writers in [*self.syncs.items()]:
+            failed = self.random.random() < 0.1
+            self.say(f"a sync {'fails' if failed else 'succeeds'}")
+            del self.syncs[number]
+            if not failed:
+                self.synced_writers = writers
+            self.machine.done(self.now, number, failed=failed, detail="it ended")
 
     # Plans.
 
@@ -278,8 +305,10 @@ class World:
                 has_kernel_lease=lambda: self.has_nftables,
             )
         if name == "hook":
-            return Plan(start=(Run(("start", name)),), after=(Run(("after", name)),))
-        return Plan(main=("main", name))
+            return Plan(
+                start=(Run(("start", name)),), after=(Run(("after", name)),), may_unmount=True
+            )
+        return Plan(main=("main", name), shares=(SHARE,))
 
     def remove_link(self, name: str) -> None:
         if self.random.random() < 0.9:
@@ -318,9 +347,9 @@ class World:
                 *(self.end_tenure, self.disconnect, self.fence, self.freeze_long, self.clean),
                 *(self.lapse_with_link, self.begin_again) * 3,
                 *(self.lapse, self.end_by_force, self.toggle_nftables, self.replace_daemon),
-                self.finish_start,
+                *(self.finish_start, self.ask_for_sync),
             ]
-        random.choice([*choices, self.calls_return])()
+        random.choice([*choices, self.calls_return, self.syncs_end])()
         self.settle()
 
     def pass_time(self) -> None:
@@ -497,6 +526,18 @@ class World:
 
         self.machine.stop(self.now, self.ask(stopped), name, "planned")
 
+    def ask_for_sync(self) -> None:
+        """A daemon asks only for the writes of a run that the guard has reported as gone."""
+        writers = self.writers
+        if any(plan.shares for plan in self.machine.plans):
+            return
+
+        def answered(error: str) -> None:
+            if not error and self.synced_writers < writers:
+                raise Violation("a share counts as synced, and has writes in the cache")
+
+        self.machine.sync(self.now, self.ask(answered), SHARE)
+
     def finish_start(self) -> None:
         self.machine.finish(self.now, self.ask(lambda error: None), self.random.choice(NAMES))
 
@@ -504,7 +545,8 @@ class World:
         self.machine.fence(self.now, self.random.choice(NAMES))
 
     def clean(self) -> None:
-        self.machine.clean(self.now, self.order(), {name: self.plan(name) for name in NAMES})
+        plans = {name: evolve(self.plan(name), shares=()) for name in NAMES}
+        self.machine.clean(self.now, self.order(), plans)
 
     # Processes.
 
@@ -535,6 +577,8 @@ class World:
         self.proven += 1
         if self.has_remains:
             raise Violation("it is proven to be over while something is left")
+        if self.synced_writers < self.writers:
+            raise Violation("it is proven to be over while a share has writes in the cache")
         if commitment_of(secret) not in self.commitments:
             raise Violation("a tenure is proven to be over that has never begun here")
         if self.commitments[commitment_of(secret)].lives:
@@ -584,7 +628,8 @@ class World:
     def check_answers(self) -> None:
         """A daemon that waits in vain never starts its services again."""
         daemon = self.daemon
-        if daemon.connected and self.machine.is_idle and (daemon.asked or daemon.awaits_over):
+        is_waiting = (daemon.asked and not self.syncs) or daemon.awaits_over
+        if daemon.connected and self.machine.is_idle and is_waiting:
             raise Violation("it rests while the daemon waits for an answer")
 
     def check_spared(self, spared: frozenset[int]) -> None:

@@ -22,6 +22,7 @@ from nefia.services.checks.health import Health
 from nefia.services.embedded import EmbeddedConfig
 from nefia.services.interface import Service, Tenure
 from nefia.services.links import Links
+from nefia.services.shares.claims import ShareClaims
 from nefia.services.tenure import TenureManager
 from tests.node.cluster import Cluster, Process
 
@@ -278,6 +279,7 @@ class StubGuard:
         """A daemon that was killed sends it nothing more."""
         self.why_missing = "the guard has ended"
         self.remains = {}
+        self.shares = ShareClaims(self, clock)
         self.refuses_next = False
         self.is_deaf = False
         """True if renewals do not reach the guard."""

@@ -57,6 +57,7 @@ def kind_of(config: ServiceConfig) -> GuardKind:
             hook = Plan(
                 start=_runs(config.on_promote),
                 after=_runs(config.on_demote),
+                may_unmount=bool(config.on_demote),
                 environment=UNBUFFERED,
             )
             return GuardKind(plan=lambda start: evolve(hook, account=start.account))
@@ -131,7 +132,7 @@ def _told_to_worker(config: ServiceConfig) -> dict[str, str]:
 
 def plan_of(config: ServiceConfig, start: Start) -> Plan:
     """Return the plan that runs a service. Raises OSError."""
-    return _with_env(kind_of(config).plan(start), config)
+    return evolve(_with_env(kind_of(config).plan(start), config), shares=start.shares)
 
 
 def removal_of(config: ServiceConfig) -> Plan:

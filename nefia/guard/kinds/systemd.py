@@ -88,6 +88,7 @@ def plan_of(
         ),
         stops_unready=True,
         stops_last=lambda: unit.is_toggle,
+        may_unmount=is_oneshot,
         fence=unit.fence,
         after=(*_removal(unit, late_stop_seconds), _forget_failure(unit)),
         is_present=unit.is_present,

@@ -61,6 +61,7 @@ from nefia.guard.ipc import (
     Statuses,
     TailPart,
     ToGuard,
+    Unsynced,
 )
 from nefia.guard.kinds.factory import to_section
 from nefia.guard.stop_budget import FENCE_AT, FENCE_TAKES, KEPT_BUDGET, extension_of
@@ -78,6 +79,7 @@ from nefia.services.guarded.failed_stops import FailedStops
 from nefia.services.guarded.promotions import Promotions
 from nefia.services.interface import Remains
 from nefia.services.kinds import kind_of
+from nefia.services.shares.claims import ShareClaims
 lazy from nefia.services.compose.keeper import ProjectKeeper
 
 UNIT_ONLY = "NEFIA_GUARD"
@@ -145,6 +147,7 @@ class GuardClient:
         """The services that the guard was asked to run and that may not be gone, by name."""
         self.promotions = Promotions(state_dir, clock)
         self.failed_stops = FailedStops(state_dir, clock)
+        self.shares = ShareClaims(self, clock)
         self._is_fenced = True
         """False from the beginning of a tenure until the guard sends `Fenced`."""
         self._has_replaced_guard = False
@@ -240,7 +243,9 @@ class GuardClient:
     def remarks(self) -> list[Remark]:
         of_projects = self._projects.remarks() if self._projects else []
         of_stops = self.failed_stops.remarks()
-        return [*self.promotions.remarks(), *self.units.remarks(), *of_projects, *of_stops]
+        of_shares = self.shares.remarks()
+        of_units = self.units.remarks()
+        return [*self.promotions.remarks(), *of_units, *of_projects, *of_stops, *of_shares]
 
     def configure(self, services: Sequence[ServiceConfig]) -> None:
         """Set the configured services. The guard removes their leftovers once nothing runs."""
@@ -285,6 +290,7 @@ class GuardClient:
 
     def forget(self, name: str) -> None:
         """Note that nothing remains of a service."""
+        self.shares.service_ended(name)
         self._inherited.discard(name)
         self._keep(self.kept - {name})
         if self.remains.pop(name, None):
@@ -486,6 +492,8 @@ class GuardClient:
             case Fenced():
                 self._is_fenced = True
                 self._expect_message_by(math.inf)
+            case Unsynced(shares):
+                self.shares.inherit(shares)
             case Statuses():
                 self._handle_statuses(message)
             case _:
@@ -513,6 +521,7 @@ class GuardClient:
             self.services = {name: each for name, each in self.services.items() if name in kept}
             for name in {*self.remains, *self._inherited}.difference(kept):
                 self.forget(name)
+            self.shares.all_ended(but=kept)
             self._state.over()
 
     def _handle_stop_error(self, name: str, error: str) -> None:
@@ -594,5 +603,6 @@ async def open_guard(
         nursery.start_soon(client.failed_stops.run)
         nursery.start_soon(client.units.run, clock)
         nursery.start_soon(client.keep_projects)
+        nursery.start_soon(client.shares.run)
         yield client
         nursery.cancel_scope.cancel()
