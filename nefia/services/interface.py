@@ -22,6 +22,7 @@ from nefia.config.schema.service_base import ServiceBase
 from nefia.guard import CLUSTER_ID, NODE_ID, REASON, ROLE, TERM
 from nefia.guard.ipc import TailPart
 from nefia.node.outages.attendance import Attendance
+lazy from nefia.services.shares.claims import ShareClaims
 
 BATCH_SECONDS = 1.0
 """A worker that exits with 0 sooner than this has failed, since it probably cannot work at all."""
@@ -371,6 +372,8 @@ class Guard(Protocol):
     @property
     def lease_end(self) -> float:
         """The latest end of the lease that the guard has acknowledged, or -infinity."""
+
+    shares: ShareClaims
 
     no_nftables: str
     """The reason why the guard could give virtual IPs no lease in the kernel, or ""."""

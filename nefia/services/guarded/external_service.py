@@ -49,6 +49,7 @@ from nefia.services.guarded.promotions import Promotions
 from nefia.services.guarded.unit_writes import Looker, UnitWrites
 from nefia.services.interface import Remains, Tenure
 from nefia.services.phases import OPERATOR_RESTARTS, OPERATOR_STOPS
+from nefia.services.shares.claims import ShareClaims
 lazy from nefia.services.compose.keeper import ProjectKeeper
 
 POLL_SECONDS = 3.0
@@ -69,6 +70,7 @@ class GuardLink(Looker, Protocol):
     remains: dict[str, Remains]
     promotions: Promotions
     failed_stops: FailedStops
+    shares: ShareClaims
     applied_files: Callable[[], Mapping[str, str]]
 
     def projects(self) -> ProjectKeeper: ...
@@ -131,7 +133,8 @@ class ExternalService[C: ServiceConfig]:
         environment = tenure.environment("leader", config)
         if works_for_own_daemon(config):
             environment[STATE_DIR] = str(self._guard.state_dir.absolute())
-        return Start(0, to_section(config), environment)
+        shares = await self._guard.shares.claim(config)
+        return Start(0, to_section(config), environment, shares=shares)
 
     def _note_files(self, files: dict[str, bytes]) -> None:
         if self._intended is None:
@@ -241,10 +244,15 @@ class ExternalService[C: ServiceConfig]:
             self._intended = None
         if self._must_stop_cleanly:
             self._guard.failed_stops.forget(self.config.name)
+        if self._may_unmount():  # A sync keeps its file system busy.
+            await self._guard.shares.wait_for_syncs()
         try:
             await self._stop(reason)
         except GuardLost:
             await self._guard.over()  # The lost guard stops it unasked, or the next guard does.
+
+    def _may_unmount(self) -> bool:
+        return False
 
     @property
     def _must_stop_cleanly(self) -> bool:
@@ -372,6 +380,9 @@ class CommandService(ProgramService[CommandConfig]):
 
 
 class HookService(ProgramService[HookConfig]):
+    def _may_unmount(self) -> bool:
+        return bool(self.config.on_demote)
+
     async def _record(self, start: Start) -> None:
         await self._guard.promotions.add(self.config, start)
 
@@ -485,6 +496,9 @@ class UnitService(ExternalService[SystemdConfig]):
 
     def runs_once(self) -> bool:
         return self._guard.units.may_be_oneshot(self.config.unit)
+
+    def _may_unmount(self) -> bool:
+        return self.runs_once()
 
     async def _is_up_to_date(self) -> bool:
         return not self._is_outdated and await self.has_its_files()
