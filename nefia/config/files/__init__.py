@@ -5,6 +5,7 @@
 * `places` finds and opens paths without following a link that another user can change.
 * `reading` collects them, `changes` compares them with this machine's, and `writing` installs them.
 * `data` finds a service's data among them, for which every installation is refused.
+* `databases` tells a library's own database from data.
 * `users` finds the paths that a service uses, also among those that another lists.
 * `readers` keeps a copy from being readable by more users than its source.
 * `validator` runs a service's `validate` in the `view` of the machine that has the new files.

@@ -10,6 +10,7 @@ import msgspec
 
 from nefia.base import acl
 from nefia.base.errors import InvalidConfiguration, Permission
+from nefia.config.files import databases
 from nefia.config.files.contents import pieces_of
 from nefia.config.files.places import failing_as, normal, opened, real_path
 from nefia.config.files.reading import Reader, directories_above, narrowed
@@ -46,6 +47,7 @@ class Tree(msgspec.Struct, frozen=True):
             with open(os.open(name, flags, 0o600, dir_fd=parent), "wb") as file:
                 file.writelines(pieces_of(self.entry.content))
                 file.flush()
+                databases.mark(file.fileno(), self.entry)
                 self.own(file.fileno(), syncs=syncs)
 
     def own(self, descriptor: int, *, syncs: bool = True) -> None:

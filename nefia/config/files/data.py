@@ -2,7 +2,7 @@
 
 Three things count as data:
 
-* an SQLite database, with its journals;
+* an SQLite database, with its journals, unless it is a part of a build (`databases`);
 * a path in `data`, `shared_data` or `accept_local_data`;
 * a directory that the `user` of a service can write, with all that is below it. A unit's User= does
   not count: a package often gives its user the configuration, as Debian does with /etc/kea.
@@ -27,8 +27,9 @@ from nefia.api.remarks.files import DataInFiles
 from nefia.base import acl
 from nefia.base.errors import InvalidConfiguration, NefiaError
 from nefia.config.compared import real_paths
+from nefia.config.files.databases import holds_data, is_data
 from nefia.config.files.named import with_named_files
-from nefia.config.files.places import READING, group_name, is_hidden, opened, resolve, user_name
+from nefia.config.files.places import group_name, is_hidden, opened, resolve, user_name
 from nefia.config.files.sets import BYTECODE, MAX_DEPTH, MAX_ENTRIES, FileSet, is_within, rebased
 from nefia.config.files.stamps import remembered
 from nefia.config.schema.data import DATA_KEYS
@@ -37,7 +38,6 @@ from nefia.config.schema.top_level import Config
 
 MAX_NAMED = 10
 """The most places that are named for one path of `files:`."""
-SQLITE_HEADER = b"SQLite format 3\0"
 SMALLEST_PAGE_BYTES = 512
 JOURNALS = ("-wal", "-shm", "-journal")
 _EVERYBODY = "other"
@@ -171,7 +171,8 @@ def _faults(service: str, entries: Iterable[_Seen], rules: DataRules) -> Iterato
 def _why_data(seen: _Seen, rules: DataRules) -> tuple[str, str] | None:
     """Return what makes an entry data, and the cure."""
     if seen.is_database:
-        return "is an SQLite database", _MOVE
+        cure = f"{_MOVE}. If it is a library's own, delete it here, and deploy it with --file"
+        return "is an SQLite database", cure
     if rules.is_declared(seen.path):
         cure = "list only the code in files:. If a project only reads it, mount it with :ro instead"
         return "is declared as data", cure
@@ -189,7 +190,7 @@ def _in_set(files: FileSet, path: str, top: str) -> Iterator[_Seen]:
         if entry.kind == "directory":
             yield _Seen(real, writers=frozenset(_writers(entry.mode, entry.user, entry.group)))
         else:
-            yield _Seen(real, entry.kind == "file" and entry.content.startswith(SQLITE_HEADER))
+            yield _Seen(real, is_data(entry))
 
 
 def _on_disk(top: str, rules: DataRules) -> Iterator[_Seen]:
@@ -201,7 +202,7 @@ def _on_disk(top: str, rules: DataRules) -> Iterator[_Seen]:
         with suppress(OSError):  # It has just gone, or reading the files reports the error.
             found = os.lstat(name, dir_fd=parent)
             if not stat.S_ISDIR(found.st_mode):
-                yield _Seen(path, _has_whole_pages(found) and _is_database(parent, name))
+                yield _Seen(path, _has_whole_pages(found) and holds_data(parent, name))
                 return
             with opened(name, parent) as directory:
                 seen = _Seen(path, writers=_writers_of(directory, owners))
@@ -219,14 +220,6 @@ def _on_disk(top: str, rules: DataRules) -> Iterator[_Seen]:
 def _has_whole_pages(found: os.stat_result) -> bool:
     """A database has, and few other files. This spares opening each file of an application."""
     return stat.S_ISREG(found.st_mode) and found.st_size % SMALLEST_PAGE_BYTES == 0
-
-
-def _is_database(parent: int, name: str) -> bool:
-    descriptor = os.open(name, READING, dir_fd=parent)
-    try:
-        return os.read(descriptor, len(SQLITE_HEADER)) == SQLITE_HEADER
-    finally:
-        os.close(descriptor)
 
 
 def _writers_of(directory: int, owners: Callable[[int, int], tuple[str, str]]) -> frozenset[str]:

@@ -16,7 +16,6 @@ from hashlib import sha256
 from pathlib import Path
 
 from nefia.base.errors import InvalidConfiguration, Permission
-from nefia.base.text import is_printable
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import is_own, own_paths
 from nefia.config.validation.root_only import MAX_LINKS, OTHERS_WRITE, ROOT
@@ -27,15 +26,22 @@ STAGED = ".nefia-new"
 REPLACED = ".nefia-old"
 """The endings of the hidden names that a file has during its installation."""
 _HIDDEN = re.compile(rf"\.[0-9a-f]{{16}}({STAGED}|{REPLACED})")
+_NOT_IN_NAME = re.compile(r"[\0\n\ud800-\udfff]")
+"""Python decodes the bytes of a name that are not UTF-8 to surrogates."""
 _KERNEL = (Path("/proc"), Path("/sys"), Path("/dev"))
 READING = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY
 """Opens a file without a harm if another user has just replaced it by a link or a pipe."""
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 
 
+def is_copyable_name(name: str) -> bool:
+    """Return whether a name or a path is UTF-8, and fits into one line of a message."""
+    return not _NOT_IN_NAME.search(name)
+
+
 def normal(path: str) -> str:
     """Return a path from another node, or raise InvalidConfiguration."""
-    if not (is_printable(path) and path == os.path.abspath(path)):
+    if not (is_copyable_name(path) and path == os.path.abspath(path)):
         raise InvalidConfiguration(f"the services' files have the invalid path {path!a}")
     return path
 

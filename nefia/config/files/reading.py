@@ -15,16 +15,18 @@ from msgspec.structs import replace
 
 from nefia.base import acl
 from nefia.base.errors import InvalidConfiguration, NefiaError, Permission, TooLarge
-from nefia.base.text import format_size, is_printable, printable
+from nefia.base.text import format_size, printable
 from nefia.config.environment import with_usable_env_file
 from nefia.config.files.contents import Content, OnDisk, described, read_pieces
 from nefia.config.files.data import JOURNALS, DataRules, data_in
+from nefia.config.files.databases import recognized
 from nefia.config.files.named import with_named_files
 from nefia.config.files.places import (
     READING,
     cannot_be,
     failing_as,
     group_name,
+    is_copyable_name,
     is_hidden,
     is_protected,
     normal,
@@ -261,9 +263,10 @@ class Reader:
         name = real.rpartition("/")[2]
         if depth and real in self._left_out:
             return
-        if not is_printable(name):
+        if not is_copyable_name(name):
             raise InvalidConfiguration(
-                f"{printable(ascii(real))} has a name that is not text", hint="rename it"
+                f"{printable(ascii(real))} has a name that is not text in one line",
+                hint="rename it",
             )
         self._entries_left -= 1
         if self._entries_left < 0 or depth > MAX_DEPTH:
@@ -318,7 +321,7 @@ class Reader:
             # `read` allocates all that it is asked for, and few files are larger than they say.
             pieces = read_pieces(descriptor, self._bytes_left + 1, max(found.st_size, PAGE_BYTES))
             content = b"".join(pieces) if is_held else OnDisk.of(pieces, real)
-            return self._entry(found, content, descriptor)
+            return recognized(self._entry(found, content, descriptor), found)
         finally:
             os.close(descriptor)
 
