@@ -4,12 +4,20 @@ from msgspec import Struct
 
 from nefia.api.remarks import Cause, Coded, causes
 
+INSTALLING = causes.FailedCheck("install")
+"""The check that a node does not pass yet while it fetches and installs a pushed version."""
+
+
+def is_only_installing(cause: Cause | None) -> bool:
+    """Return whether an installation that is under way is all that keeps a node from leading."""
+    return isinstance(cause, causes.ChecksFail) and cause.failing == (INSTALLING,)
+
 
 class Fitness(Struct, kw_only=True):
     fitness: str = "fit"
     """The member's eligibility to lead: `fit`, `suspect` (eligible, but others are preferred),
-    `unfit` (not eligible), `drained` or `witness`. With the cause `lacks_role`, `unfit` is no
-    fault."""
+    `unfit` (not eligible), `drained` or `witness`. `unfit` is no fault with the cause
+    `lacks_role`, or if `install` is the only check in the cause `checks_fail`."""
     priority: int = 50
     """The member's `priority`, after the weights of its checks have been added."""
     unfit_because: str | None = None
@@ -25,5 +33,11 @@ class Fitness(Struct, kw_only=True):
 
     @property
     def is_fault(self) -> bool:
-        """True if it is `unfit`, and not only for a role that belongs to one node at a time."""
-        return self.fitness == "unfit" and not self.is_because(causes.LacksRole)
+        """True if the member is `unfit` for a cause that somebody has to repair.
+
+        A role that belongs to one node at a time is no such cause, and nor is an installation.
+        """
+        if self.fitness != "unfit" or self.is_because(causes.LacksRole):
+            return False
+        failed_checks = self.cause.read(causes.ChecksFail) if self.cause else None
+        return not is_only_installing(failed_checks)

@@ -6,6 +6,7 @@ A dead member cannot report that itself, and a follower sees only its own links.
 from collections.abc import Callable, Iterator
 
 from nefia.api import history as events
+from nefia.api.eligibility import is_only_installing
 from nefia.api.faults import unreachable
 from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit
 from nefia.api.status import Status
@@ -89,7 +90,8 @@ class MemberFaults:
     def _unfit(self, node_id: str) -> LocatedCondition | None:
         report = self._health.report_of(node_id)
         eligibility = self._raft.eligibility.get(node_id, UNKNOWN)
-        is_fault = eligibility.ability is Ability.UNFIT and not eligibility.lacks_only_role
+        is_as_intended = eligibility.lacks_only_role or is_only_installing(eligibility.cause)
+        is_fault = eligibility.ability is Ability.UNFIT and not is_as_intended
         cause = eligibility.cause if is_fault else None
         if report is None or not (cause or node_id in self._health.stalled):
             self._unfit_since.pop(node_id, None)

@@ -105,7 +105,8 @@ class Takeover:
             return causes.OnlyVotes()
         if self._is_repairing(node_id):
             return causes.RepairingLog()
-        cause = self._health.cause_besides_role(node_id)  # The role may pass to it in a failover.
+        # The role may pass to it in a failover, and an installation only delays its services.
+        cause = self._health.lasting_cause(node_id)
         if isinstance(cause, causes.FailedRecently):  # It would take over, and needs no repair.
             cause = None
         if not cause and not self._health.is_examined(node_id):

@@ -243,7 +243,7 @@ class LeaderPlacement:
         await records.blame()  # The results may have come since the last update.
         if move.to.via:
             self._detours.back_off()
-        elif are_both_unfit and not lost_role:
+        elif are_both_unfit and not (lost_role or records.health.own.is_installing):
             # It was unfit already, so `blame` has not counted the further check that it fails.
             await records.note_strike(self._raft.node_id, is_suspect=False)
         elif records.to_move & move.to.given_up & records.health.own.cannot_run:

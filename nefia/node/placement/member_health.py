@@ -17,6 +17,7 @@ import trio
 from attrs import evolve, field, frozen
 from attrs.validators import max_len
 
+from nefia.api.eligibility import INSTALLING
 from nefia.api.hub import dns
 from nefia.api.remarks import Cause, causes
 from nefia.api.remarks.causes import FailedCheck
@@ -151,6 +152,11 @@ class HealthReport:
         return next((each.service for each in self.failing if each.check == ROLE), "")
 
     @property
+    def is_installing(self) -> bool:
+        """True while the node takes its time over a pushed version, and nothing has gone wrong."""
+        return INSTALLING in self.failing
+
+    @property
     def cannot_run(self) -> frozenset[str]:
         """The companions whose check fails. An operator's weighted check is only a preference.
 
@@ -275,11 +281,15 @@ class MemberHealth:
         report = self.report_of(node_id)
         return report is not None and self.failure_in(report) is not None
 
-    def cause_besides_role(self, node_id: str) -> Cause | None:
-        """Return why the member would not be fit, even if it had the role."""
+    def is_installing(self, node_id: str) -> bool:
+        report = self.report_of(node_id)
+        return report is not None and report.is_installing
+
+    def lasting_cause(self, node_id: str) -> Cause | None:
+        """Return why the member would not be fit, even with the role and the newest version."""
         eligibility = self.replica.raft.eligibility.get(node_id, UNKNOWN)
         report = self.report_of(node_id)
-        if report is None or not eligibility.lacks_only_role:
+        if report is None or not (eligibility.lacks_only_role or report.is_installing):
             return eligibility.cause
         _, cause = self._assess(node_id, report)
         return cause
@@ -435,7 +445,10 @@ class MemberHealth:
         if report is None:
             return Eligibility(Ability.UNFIT, cause=causes.NotReported(), failed=NOT_COUNTED)
         ability, cause = self._assess(node_id, report)
-        if ability.is_eligible and report.lacked_role:
+        if ability.is_eligible and report.is_installing:
+            ability = Ability.UNFIT
+            cause = causes.ChecksFail(report.reason, (INSTALLING,))
+        elif ability.is_eligible and report.lacked_role:
             ability = Ability.UNFIT
             cause = causes.LacksRole(report.lacked_role, report.reason)
         failed = report.failed
@@ -451,7 +464,10 @@ class MemberHealth:
         return Eligibility(ability, priority, cause, drift, failed, report.lowered_by, holds_data)
 
     def _assess(self, node_id: str, report: HealthReport) -> tuple[Ability, Cause | None]:
-        """Return the member's ability and its cause, roles aside. The first case decides."""
+        """Return the member's ability and its cause, apart from a role and an installation.
+
+        The first case that applies decides.
+        """
         placement = self.placement
         missing = self.missing_services(report)
         if not report.may_lead:
@@ -460,7 +476,7 @@ class MemberHealth:
             return Ability.DRAINED, causes.IsDrained()
         if failure := self.failure_in(report):
             return Ability.UNFIT, failure
-        if missing:
+        if missing and not report.is_installing:  # The new version may bring those services.
             return Ability.UNFIT, causes.LacksServices(tuple(missing))
         if report.is_not_applying and node_id != self.replica.raft.leader_id:
             return Ability.UNFIT, NOT_APPLYING  # A leader could not finish a switchover.
@@ -475,9 +491,9 @@ class MemberHealth:
         return Ability.FIT, None
 
     def failure_in(self, report: HealthReport) -> causes.ChecksFail | None:
-        """Return the failed checks that need a repair, which a role does not."""
-        if report.lacked_role:
-            others = tuple(each for each in report.failing if each.check != ROLE)
+        """Return the failed checks that need a repair, which a role and an installation do not."""
+        if report.lacked_role or report.is_installing:
+            others = tuple(it for it in report.failing if it.check != ROLE and it != INSTALLING)
             return causes.ChecksFail(report.reason, others) if others else None
         return causes.ChecksFail(report.reason, report.failing) if report.reason else None
 

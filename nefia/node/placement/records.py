@@ -17,7 +17,7 @@ that may recur at once also makes the node *suspect* for a while.
     gave a service back to a node that had given up  `leader_placement`         no
     had a tenure refused by its guard                `services.tenure`          yes
 
-Losing a role (`can_run_is_role`) earns no strike.
+Losing a role (`can_run_is_role`) earns no strike, and nor does a slow installation of a push.
 """
 
 from collections.abc import Callable
@@ -28,6 +28,7 @@ from functools import partial
 import trio
 from attrs import evolve
 
+from nefia.api.eligibility import INSTALLING
 from nefia.api.hub import dns
 from nefia.api.remarks import Cause, causes
 from nefia.base.clock import NodeClock
@@ -139,6 +140,8 @@ class PlacementRecords:
             return causes.GaveUpOnService(min(self.to_move), AUTO_FAILURES)
         if failed_checks := self.health.failure_in(report):
             return failed_checks
+        if report.is_installing:
+            return causes.ChecksFail(report.reason, (INSTALLING,))
         if report.lacked_role and self.services().has_no_failure:
             return causes.LacksRole(report.lacked_role, report.reason)
         return causes.ServiceNotWorking()
@@ -318,8 +321,10 @@ class PlacementRecords:
     async def blame(self) -> None:
         """Record a strike for each member that has become unfit, unless all nodes share that."""
         still_members = self._unblamed & self.health.members
-        self._unblamed = {each for each in still_members if self.health.has_failed(each)}
-        for node_id in sorted(self._unblamed):
+        # Only the end of an installation shows whether the member has failed.
+        installing = set(filter(self.health.is_installing, still_members))
+        self._unblamed = installing | set(filter(self.health.has_failed, still_members))
+        for node_id in sorted(self._unblamed - installing):
             failed = self.raft.eligibility.get(node_id, UNKNOWN).failed
             if failed.fatal or failed.obstacles:
                 extent = _Extent.ITS_OWN  # It lacks something, such as its guard or a file.
