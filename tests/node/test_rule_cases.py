@@ -116,6 +116,15 @@ def test_the_holder_returns_at_once_if_a_service_yields_here_too(leader, has_yie
     assert wait(leader, voter, has_yielded=has_yielded) == seconds
 
 
+@pytest.mark.parametrize(
+    ("count", "is_cheap_to_move", "seconds"),
+    [(0, True, 0), (1, True, 10), (4, True, 10), (4, False, 235)],
+)
+def test_the_holder_backs_off_only_while_there_is_work_to_protect(count, is_cheap_to_move, seconds):
+    holder = Voter("b", Eligibility(holds_data=True), strikes=strikes(count), steady_seconds=5)
+    assert wait(FIT, holder, is_cheap_to_move=is_cheap_to_move) == seconds
+
+
 def test_a_leader_that_cannot_commit_begins_no_switchover():
     leader = Voter("a", LINK_DOWN, obstacle=causes.NoWorkingMajority("a"))
     assert decision(leader, Voter("b", FIT), onward="b") == Stay()

@@ -110,6 +110,8 @@ class Picture:
     """True if a service with `on_failure: yield` has failed here since all services last ran."""
     has_undeclared_data: bool = False
     """True if a unit writes outside its declared directories here, which a move leaves behind."""
+    is_cheap_to_move: bool = False
+    """True if no services but virtual IPs and hooks run here, so a move interrupts no work."""
     onward: str = ""
     """The voter that the previous leader has just chosen but could not reach, or "".
 

@@ -14,7 +14,7 @@ import math
 from nefia.api.remarks import Cause, causes
 from nefia.node.placement.picture import Move, Picture, Stay, Voter
 from nefia.raft.leader_preference import Ability, Eligibility, FailedChecks, successor_among
-from nefia.state.cluster.placement import FIRST_SUSPICION_MS, MAX_SUSPICION_MS
+from nefia.state.cluster.placement import FIRST_FAILBACK_MS, FIRST_SUSPICION_MS, MAX_SUSPICION_MS
 
 NOW = 0.0
 NEVER = math.inf
@@ -225,6 +225,9 @@ def _wait_for_holder(picture: Picture, voter: Voter) -> float:
 
     So after a planned absence it returns at once, but after a failure it has to prove itself. That
     wait gains nothing if a service has just yielded on this leader too.
+
+    The back-off protects the services that run meanwhile. If those are only the virtual IP of the
+    site that is down, a long wait protects nothing, and so the holder's strikes do not add up.
     """
     holder = voter.eligibility
     if not holder.holds_data or holder.ability < Ability.UNFIT:
@@ -235,6 +238,8 @@ def _wait_for_holder(picture: Picture, voter: Voter) -> float:
         return NOW
     if picture.has_yielded and picture.leader.strikes.suspect_until_ms > picture.now_ms:
         return NOW
+    if picture.is_cheap_to_move:
+        return _wait_until_steady(voter, FIRST_FAILBACK_MS / 1000)
     return _wait_until_steady(voter, _limited_delay(picture, voter))
 
 
