@@ -27,7 +27,7 @@ pytestmark = pytest.mark.smoke
 
 FIXTURES = ROOT / "fixtures" / "surface"
 RELEASE = FIXTURES / RELEASES[-1]
-DIGEST = "e9fa38c17ef434758b64f01256f5fa0888730ebb493752e4fbe793fd2795bcb3"
+DIGEST = "84cc4e9f3a2a99bdba7a9ac847d63ee348bbebb10112ebfd59f116aec08caf46"
 """The SHA-256 of that release's files."""
 PROMISED = set((RELEASE / "surface.txt").read_text().splitlines())
 

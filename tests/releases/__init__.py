@@ -14,6 +14,7 @@ RELEASES = (
     "1c2f50d",
     "d02d434",
     "c0ae07d",
+    "3e5d720",
 )
 """The released commits, oldest first."""
 

@@ -11,6 +11,9 @@ from tests.manual.machines import CLUSTER, ManualMachine, manual_site
 
 DIRECTORIES = ("etc/nefia", "etc/wireguard", "etc/site", "var/lib/nefia")
 PAGE = "/etc/site/page"
+LARGE_FILE = "/etc/site/video"
+LARGE_BYTES = 9 << 20
+"""With this much, the contents of a push are stored apart from its bundle."""
 PORTAL = "127.0.0.1:880"
 LISTINGS = (
     "tunnel list",
@@ -99,9 +102,11 @@ def record_hub(release, directory, target):
         _found(hub)
         hub.type("nefia alerts add json://127.0.0.1:8081/chat --name chat --cluster office")
         hub.type("nefia alerts add http://127.0.0.1:8081/alive --name monitor --heartbeat")
+        hub.install(LARGE_FILE, "x" * LARGE_BYTES, 0o644)
         for version in ("first", "second"):
             hub.install(PAGE, version, 0o640)
             hub.type("nefia config push --yes")
+            hub.path(LARGE_FILE).unlink(missing_ok=True)  # A backup does not compress it.
         hub.install("/etc/nefia/access.yaml", POLICY, 0o600)
         for change in CHANGES:
             hub.type(f"nefia {change}")

@@ -91,6 +91,7 @@ SETUPS["03be83a"] = SETUPS["6a9db37"]
 SETUPS["1c2f50d"] = SETUPS["6a9db37"]
 SETUPS["d02d434"] = SETUPS["6a9db37"]
 SETUPS["c0ae07d"] = SETUPS["6a9db37"]
+SETUPS["3e5d720"] = SETUPS["6a9db37"]
 
 
 class SetUpHub:

@@ -26,6 +26,7 @@ HAS_LEVEL_8 = hasattr(commands, "SetAccess")
 HAS_LEVEL_9 = hasattr(commands, "PutValue")
 HAS_LEVEL_10 = hasattr(commands, "PutValueInSlot")
 HAS_LEVEL_11 = hasattr(commands, "Exchange")
+HAS_LEVEL_12 = hasattr(commands, "BeginTrial")
 if HAS_LEVEL_11:
     from nefia.raft.configuration import Configuration, Member
     from nefia.state import codec, restore
@@ -54,6 +55,7 @@ class Story:
         self.machine = Machine()
         self.steps = []
         self.now = 1
+        self.level = 0
 
     def entry(self, *changes):
         """Apply pairs of a request id and a command as one entry."""
@@ -65,6 +67,7 @@ class Story:
         member = Member("node-1", "10.99.0.1:9700", voter=True, features=level)
         self.machine.configure(len(self.steps) + 1, 1, Configuration([member]))
         self.steps.append([level, None])
+        self.level = level
 
     def mark(self):
         held = self.machine.snapshot_records()
@@ -93,6 +96,8 @@ def random_story(seed):
             story.mark()
         if number == 30 and HAS_LEVEL_11:
             story.raise_level(11)
+        if number == 60 and HAS_LEVEL_12:
+            story.raise_level(12)
         if number == 100:
             saved = list(story.machine.snapshot_records())
         if number == 220:
@@ -182,6 +187,11 @@ def random_command(story, random):
     if HAS_LEVEL_11:
         choices += exchange_commands(story, random)
         choices += joint_commands(story, random)
+    if story.level >= 12:
+        choices += ordered_queue_commands(story, tasks, random)
+        choices += schedule_commands(story, random)
+        choices += trial_commands(story, random)
+        choices += holder_commands(story, random)
     return pick(choices)
 
 
@@ -535,6 +545,125 @@ def joint_commands(story, random):
         *[commands.ChangeTogether("asked", (renaming, assignment), (event,), b"{}")] * 3,
         *[commands.ChangeWithHistory((addition, saving), (event,))] * 3,
         commands.RecordClaimMapping(records.ClaimMapping(pick(((), ("hub",))))),
+    ]
+
+
+def ordered_queue_commands(story, tasks, random):
+    """Return the queue's commands of level 12: slots, a host's order, and detached work."""
+    pick = random.choice
+    slot = pick(("producer", "fleet"))
+    counters = [each.counter for each in held(story, "slot") if each.name == slot]
+    counter = max(counters, default=1) + 1
+    claim = pick((commands.ClaimInSlot, commands.ClaimInOrder))(
+        "worker",
+        pick(QUEUES),
+        pick(HOSTS),
+        pick((1000, HOUR_MS)),
+        pick((1, 3)),
+        delivery="a",
+        slot=slot,
+        counter=counter,
+        detaches=pick((False, True)),
+    )
+    leased, _ = story.machine.list_tasks(state="leased")
+    task_id, token = pick([(each.id, each.token) for each in leased] or [("1", 1)])
+    dead, _ = story.machine.list_tasks(state="dead")
+    exit_code = b'{"exit_code":%d,"stdout":""}' % pick((0, 1))
+    report = pick(
+        (
+            commands.AckTask(task_id, token, exit_code),
+            commands.AckWithSubstitute(task_id, token, b'"a set"', "it is no JSON"),
+            commands.PostponeTask(task_id, token, "the host is down", 500),
+        )
+    )
+    return [
+        *[commands.PushInSlot(tasks, slot, counter)] * 4,
+        *[claim] * 8,
+        *[report] * 8,
+        *[commands.Exchange("", (report,), claim)] * 4,
+        *[commands.DetachTask(task_id, token, "handle", pick((0, 9000)))] * 4,
+        commands.CancelTask(task_id, abandons=True),
+        *[commands.RetryTask(pick(dead).id if dead else "1", pick((False, True)), True)] * 2,
+        commands.SweepTasks("dead", pick(QUEUES), "", in_place=True),
+        commands.SetRetention(24 * HOUR_MS, 60_000, is_upper_bound=pick((False, True))),
+    ]
+
+
+def schedule_commands(story, random):
+    """Return the commands of level 12 for the services' schedules."""
+    pick = random.choice
+    service = pick(("backup", "mail"))
+    now_s = 1_800_000_000 + story.now // 1000
+    choices = [commands.BeginSchedule(service, pick(("0 * * * * UTC", "@daily UTC")), now_s)] * 3
+    for each in held(story, "schedule"):
+        due = (max(now_s, each.since_s + 1), pick((0, 0, 2)), pick((False, True)), HOUR_MS, 3)
+        choices += [commands.PushRun(each.service, each.timetable, each.since_s, *due)] * 5
+    return [*choices, commands.EndSchedule(service)]
+
+
+def trial_commands(story, random):
+    """Return the commands of level 12 for a push and its trial."""
+    pick = random.choice
+    pushed = [each.version for each in held(story, "statement") if each.kind == "config"]
+    newest = max(pushed, default=0)
+    names = ("db", "shop", "worker")
+    to = story.machine.trials.last_good(newest + 1)
+    fallback = records.Fallback(to, 1, random.randbytes(32), b"f" * 64) if to else None
+    fallback = pick((fallback, fallback, None))
+    push = commands.BeginTrial(
+        newest + 1,
+        1,
+        random.randbytes(32),
+        b"s" * 64,
+        tuple(random.sample(names, pick((0, 1, 1, 2)))),
+        fallback,
+        "" if fallback else "it has no way back",
+        no_revert=not fallback and pick((False, True)),
+        migrating=pick(((), ("shop",))),
+    )
+    end = partial(commands.EndTrial, newest or 1)
+    return [
+        *[push] * 8,
+        *[end()] * 3,
+        *[end("shop: it has exited")] * 4,
+        end("shop: it has exited", "a rollback would be refused"),
+        end(stopped=(pick(names),), has_run=pick((False, True))),
+        commands.NotePreparation(newest or 1, pick(names)),
+        *[commands.NoteMigration(newest or 1, "shop")] * 2,
+    ]
+
+
+def holder_commands(story, random):
+    """Return the hub's commands of level 12, which keep each key with one person."""
+    pick = random.choice
+    guest = records.Identity.local(pick(("ada", "bob")))
+    employee = records.Identity("https://id.example.com", pick("ab"))
+    person = pick((guest, employee))
+    keys = [each.public_key for each in held(story, "tunnel_peer") if not each.is_removed]
+    new_key = b64encode(random.randbytes(32)).decode()
+    name = f"device-{random.randrange(99)}"
+    group = pick(("", "staff"))
+    addition = commands.AddTunnelPeerV4(
+        "hub", name, new_key, networks=("10.8.0.0/24",), group=group, has_one_holder=True
+    )
+    invitation = records.Grant(
+        random.randbytes(32).hex(),
+        records.GrantKind.INVITATION,
+        service="hub",
+        name=name,
+        group=group,
+        invitee=guest,
+    )
+    give = partial(commands.GiveDevice, "hub", pick(keys or [new_key]), pick((person, None)))
+    return [
+        *[commands.AddDeviceOfPerson(addition, person, person.subject)] * 3,
+        give(),
+        *[give(drops_group=pick((False, True)), placeholder_key=new_key)] * 2,
+        commands.AddGrant(invitation, 99 * HOUR_MS, has_one_holder=True),
+        commands.ChangePerson(person, person.subject, "finance", drops_own_groups=True),
+        commands.VouchForPerson(employee, pick(("Ann", "Anne")), "staff", keeps_names=True),
+        commands.MovePerson(guest, employee, employee.subject, keeps_names=True),
+        *[commands.TellTime(1_800_000_000_000 + 2 * story.now, pick((False, True)))] * 2,
     ]
 
 

@@ -10,7 +10,7 @@ from tests.lab.tunnels import needs_wireguard
 from tests.manual.machines import manual_site
 from tests.releases import FIXTURES, RELEASES
 from tests.releases.data import without_instants
-from tests.releases.hub import PAGE, kernel_keys
+from tests.releases.hub import LARGE_BYTES, LARGE_FILE, PAGE, kernel_keys
 from tests.tiers import mostly_for_release
 
 pytestmark = [
@@ -98,6 +98,8 @@ def test_peers_rules_links_and_pushed_versions_stay(site, release, said):
     else:
         hub.type("nefia config rollback --yes")
         assert hub.path(PAGE).read_text() == "first"
+    if RELEASES.index(release) >= RELEASES.index("3e5d720"):
+        assert hub.path(LARGE_FILE).read_text() == "x" * LARGE_BYTES
 
 
 def test_the_backup_restores_all_but_the_links(site, release, said):
