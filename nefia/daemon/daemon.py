@@ -590,6 +590,7 @@ class Daemon:
                     own=self._embedded_services(nursery),
                     hold=provisioner.hold if provisioner else lambda: "",
                     is_installing=provisioner.is_installing if provisioner else lambda: False,
+                    is_catching_up=provisioner.is_catching_up if provisioner else lambda: False,
                     versions=provisioner.trials if provisioner else None,
                     raft_addresses=self._addresses,
                     extensions=[each.extension for each in self._features.parts],

@@ -85,6 +85,10 @@ class Provisioner:
         """Return whether this node has the pushed files, and its first attempt is under way."""
         return bool(self.receiver and self.receiver.is_installing and not self.receiver.problem)
 
+    def is_catching_up(self) -> bool:
+        """Return whether this node can be expected to get a version that it lacks by itself."""
+        return self.receiver is not None and self.receiver.is_catching_up()
+
     def annotate(self, status: Status) -> None:
         status.ca_key_on = self.certificates.holder
         status.config_version = self.receiver.versions() if self.receiver else None

@@ -90,6 +90,7 @@ class ServiceFactory:
         own: Sequence[EmbeddedService] = (),
         hold: Callable[[], str] = lambda: "",
         is_installing: Callable[[], bool] = lambda: False,
+        is_catching_up: Callable[[], bool] = lambda: False,
         versions: VersionSource | None = None,
         raft_addresses: Callable[[], Iterable[str]] = tuple,
         extensions: Iterable[MakeExtension] = (),
@@ -135,6 +136,7 @@ class ServiceFactory:
             stop_budget,
             is_installing,
             self._conditions,
+            is_catching_up,
         )
         node.conditions.add_source(self._remarks)
         nursery.start_soon(self._health.run)

@@ -141,6 +141,11 @@ class Receiver:
         problem = f": {self.problem}" if self.problem else ""
         return f"it lacks version {wanted.number} of the pushed configuration{problem}"
 
+    def is_catching_up(self) -> bool:
+        """Return whether nothing has gone wrong so far with the newest version."""
+        is_refused = any(self._statements.warnings())
+        return self.versions() is not None and not (self.problem or is_refused)
+
     def why_not_installed(self) -> str:
         refused = "; ".join(each.fact() for each in self._statements.warnings())
         return self.problem or refused or "it has not caught up yet"

@@ -19,6 +19,7 @@ import structlog
 import trio
 from attrs import define, frozen
 
+from nefia.api.eligibility import INSTALLING
 from nefia.api.remarks import Remark
 from nefia.api.remarks.causes import FailedCheck
 from nefia.api.remarks.hooks import CheckCannotStart
@@ -65,10 +66,12 @@ LEADER_GRACE_SECONDS = HOLD_GRACE_SECONDS + 3.0
 """A leader waits longer, so that it has heard from the followers which lack the version too."""
 INSTALL_GRACE_SECONDS = 45.0
 """The same while it installs the files, since the services' validators take their time."""
+CATCH_UP_SECONDS = 600.0
+"""A node that has neither installed a version nor met an error by then has failed all the same."""
 HOLD_CHECK_SECONDS = 1.0
 MAX_RERUNS = 4
 """How often in one `check_interval` other members can make a `can_run` run out of turn."""
-FATAL = ("guard", "hold")
+FATAL = ("guard", "hold", INSTALLING.check)
 """The checks whose failure keeps every service from starting."""
 LINK, WEIGHTED = "link of ", "weighted can_run of "
 """The prefixes of checks that each service has for itself."""
@@ -133,10 +136,12 @@ class EligibilityCheck:
         stop_budget: float = math.inf,
         is_installing: Callable[[], bool] = lambda: False,
         more: Callable[[Sequence[ServiceConfig]], Sequence[Condition]] = lambda configs: (),
+        is_catching_up: Callable[[], bool] = lambda: False,
     ) -> None:
         self._more = more
         self._conditions: list[Condition] = []
         self._is_installing = is_installing
+        self._is_catching_up = is_catching_up
         self._needs_nftables = needs_nftables(stop_budget)
         self._member_health = member_health
         self._clock = clock
@@ -212,7 +217,7 @@ class EligibilityCheck:
                 ask_guard = partial(_why_unfenced, self._guard)
                 yield "nftables", partial(self._repeat, "nftables", ask_guard, HOLD_CHECK_SECONDS)
         yield "links", self._watch_links
-        yield "hold", partial(self._repeat, "hold", self._lasting_hold, HOLD_CHECK_SECONDS)
+        yield "hold", self._watch_hold
         commands = (getattr(each, key, ()) for each in self._configs for key in NEEDED_TO_START)
         if files_in_keys(self._configs) or any(commands):
             yield "files", partial(self._repeat, "files", self._unreadable, FILES_SECONDS)
@@ -335,7 +340,22 @@ class EligibilityCheck:
             await tick(self._clock, PROBLEMS_SECONDS)
         self._found = []
 
-    async def _lasting_hold(self) -> str:
+    async def _watch_hold(self) -> None:
+        """Report a lasting hold as `install` while the node works on it, and else as a failure."""
+        while True:
+            hold = self._lasting_hold()
+            is_in_time = self._clock.now() < self._held_since + CATCH_UP_SECONDS
+            is_under_way = bool(hold) and is_in_time and self._is_catching_up()
+            installing = hold if is_under_way else ""
+            failure = "" if is_under_way else hold
+            if installing == self._reasons.get(INSTALLING.check, ""):
+                self._report_if_new("hold", failure)
+            else:  # One report has both changes, or the node would seem eligible between them.
+                self._reasons[INSTALLING.check] = installing
+                self._report("hold", failure)
+            await tick(self._clock, HOLD_CHECK_SECONDS)
+
+    def _lasting_hold(self) -> str:
         hold = self._health.hold()
         now = self._clock.now()
         self._held_since = min(self._held_since, now) if hold else math.inf

@@ -151,6 +151,7 @@ class Machines(Cluster):
                     own=[UnfencedService("job", serve, nursery, end=lambda: None)],
                     hold=lambda: daemon.receiver.why_behind(),
                     is_installing=lambda: daemon.receiver.is_installing and daemon.is_valid,
+                    is_catching_up=lambda: daemon.receiver.is_catching_up(),
                 )
                 for part in (statements, daemon.receiver, daemon.sender):
                     nursery.start_soon(part.run)
