@@ -81,6 +81,11 @@ class LeaderServices:
         """True while no service may start, as during the installation of a push."""
         return False
 
+    @property
+    def is_cheap_to_move(self) -> bool:
+        """True if a switchover would interrupt no work, since only virtual IPs and hooks run."""
+        return False
+
     def pinned_here(self) -> list[str]:
         """Return the services whose `data` this node holds."""
         return []

@@ -91,6 +91,8 @@ class Kind:
     """The guard keeps it after a lapse, if nftables holds its lease."""
     carries_clients: bool = False
     """Clients reach the leader through it, so nobody is served while it does not work."""
+    is_cheap_to_move: bool = False
+    """It does no work of its own that a switchover would interrupt."""
     needs_right_clock: bool = False
     """Its clients refuse a leader whose clock is behind that of the last one."""
     has_leftovers: bool = True
@@ -118,6 +120,7 @@ def kind_of(config: Supervisable) -> Kind:
             return Kind(
                 fences=fencing_status.of_commands,
                 guarded=partial(HookService, config),
+                is_cheap_to_move=True,
                 has_leftovers=False,  # The guard learns of these from `Promotions.orphans`.
             )
         case WireguardConfig():
@@ -136,6 +139,7 @@ def kind_of(config: Supervisable) -> Kind:
             return Kind(
                 fences=fencing_status.in_kernel,
                 guarded=partial(AddressService, config),
+                is_cheap_to_move=True,
                 obstacle=lambda monitor: monitor.why_no_link(config),
                 watch=lambda monitor: monitor.watch(config),
                 fence_without_guard=partial(remove_by_force, config),

@@ -68,6 +68,7 @@ from nefia.services.interface import (
     WritesAnywhere,
 )
 from nefia.services.kinds import kind_of
+from nefia.services.phases import STARTED
 from nefia.services.reports import Reports
 from nefia.services.supervised import Supervised, check_says
 from nefia.services.supervisor import Supervisor
@@ -672,6 +673,11 @@ class TenureManager(LeaderServices):
     @property
     def is_held(self) -> bool:
         return bool(self._hold())
+
+    @property
+    def is_cheap_to_move(self) -> bool:
+        started = (each for each in self.supervisor.all if each.phase in STARTED)
+        return all(kind_of(each.service.config).is_cheap_to_move for each in started)
 
     def pinned_here(self) -> list[str]:
         return self._health.data.pinned_here()

@@ -7,6 +7,7 @@ import trio
 from attrs import evolve
 
 from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
+from nefia.config.schema.services import CommandConfig
 from nefia.raft.leader_preference import best_first
 from nefia.services.checks.health import Health
 from nefia.state.cluster.placement import STRIKES, Strikes, text_of
@@ -198,6 +199,35 @@ async def test_a_holder_that_has_failed_still_proves_itself(nursery, failure):
     await site.restart("n1")
     await trio.sleep(10)
     assert has_left(site, "n1")
+
+
+async def after_a_power_cut_of_all(nursery, other):
+    """The holder has many strikes, and comes up after the others have elected a leader."""
+    site = await pinned(nursery, SHOP, other)
+    await strike_twice(site, "n1")
+    await trio.sleep(6)
+    for name in NAMES:
+        site.crash(name)
+    await site.restart("n2")
+    await site.restart("n3")
+    await site.until(lambda: has_left(site, "n1"))
+    await site.restart("n1")
+    return site
+
+
+async def test_a_holder_waits_only_15_s_while_nothing_but_hooks_run_without_it(nursery):
+    site = await after_a_power_cut_of_all(nursery, PLAIN)
+    await site.until(lambda: site.running() == ON_HOLDER, 20)
+
+
+@pytest.mark.release
+async def test_a_holder_keeps_its_back_off_while_a_command_runs_without_it(nursery):
+    site = await after_a_power_cut_of_all(nursery, CommandConfig(name="plain", run=("/bin/true",)))
+    await trio.sleep(20)
+    assert has_left(site, "n1")
+
+    await site.ask(site.leader, "service_stop", name="plain")
+    await site.until(lambda: site.running() == {"shop": "n1"}, 5)
 
 
 @pytest.mark.landing(first=1)

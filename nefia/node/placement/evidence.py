@@ -88,6 +88,7 @@ class Evidence:
             companions=self._records.companions,
             has_yielded=self._records.has_yielded,
             has_undeclared_data=self._records.services().has_undeclared_data(),
+            is_cheap_to_move=self._records.services().is_cheap_to_move,
             onward=self._onward(),
         )
 
