@@ -9,6 +9,7 @@
 * `users` finds the paths that a service uses, also among those that another lists.
 * `readers` keeps a copy from being readable by more users than its source.
 * `validator` runs a service's `validate` in the `view` of the machine that has the new files.
+* `passed` remembers the files that need no validation again.
 * `writer` is the process that writes a push for the daemon, whose sandbox cannot.
 
 All of it blocks on the disk, so the daemon calls it in a thread.

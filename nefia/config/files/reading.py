@@ -11,6 +11,7 @@ from operator import itemgetter
 from pathlib import Path
 
 import msgspec
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from nefia.base import acl
@@ -50,6 +51,7 @@ from nefia.config.files.sets import (
 )
 from nefia.config.files.stamps import described_once, remembered
 from nefia.config.schema.service_base import HIDDEN_FROM_DAEMON, ServiceBase
+from nefia.config.schema.services import CommandConfig
 from nefia.config.schema.systemd import DROP_IN_NAME
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import require_no_keys
@@ -75,6 +77,7 @@ def collect(config: Config, *, missing_ok: bool = False) -> tuple[FileSet, ...]:
 
 def _empty_set(service: ServiceBase) -> FileSet:
     user, group = service.account
+    is_validated_command = bool(service.validate) and isinstance(service, CommandConfig)
     return FileSet(
         service=service.name,
         paths=service.all_files,
@@ -83,6 +86,8 @@ def _empty_set(service: ServiceBase) -> FileSet:
         env=with_usable_env_file(service).env if service.validate else service.env,
         user=user,
         group=group,
+        directory=(is_validated_command and service.directory_for("validate")) or UNSET,
+        declared=service.declared if is_validated_command else UNSET,
     )
 
 

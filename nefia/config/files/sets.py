@@ -21,6 +21,7 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from nefia.config.files.contents import Content
+from nefia.config.schema.service_base import Declared
 
 MAX_BYTES = 128 * 1024 * 1024
 MAX_ENTRIES = 20_000
@@ -78,6 +79,10 @@ class FileSet(msgspec.Struct, frozen=True):
     user: str | None = None
     group: str | None = None
     """The service's variables and account, with which `validate` runs."""
+    directory: str | UnsetType = UNSET
+    """The working directory of `validate`, unless that is `/`."""
+    declared: Declared | UnsetType = UNSET
+    """The data of a command, by which its `validate` is confined."""
 
     def above(self, path: str) -> list[Entry]:
         """Return the directories that protected one of `paths` at the source, nearest first."""
@@ -166,6 +171,8 @@ class FileSet(msgspec.Struct, frozen=True):
             parents=self._moved_parents(old, new),
             validate=tuple(_moved(word, old, new) for word in self.validate),
             env=tuple((name, _moved(value, old, new)) for name, value in self.env),
+            directory=self.directory and _moved(self.directory, old, new),
+            declared=self.declared and _moved_data(self.declared, old, new),
         )
 
     def _moved_parents(self, old: str | Path, new: str | Path) -> dict[str, Entry]:
@@ -234,6 +241,10 @@ def _moved(text: str, old: str | Path, new: str | Path) -> str:
     For /etc/nefia, that changes `--config=/etc/nefia/app.conf`, but not `/srv/etc/nefia/app.conf`.
     """
     return _mover(old, new)(text)
+
+
+def _moved_data(declared: Declared, old: str | Path, new: str | Path) -> Declared:
+    return Declared(*(tuple(_moved(place, old, new) for place in places) for places in declared))
 
 
 @lru_cache(maxsize=8)

@@ -1,14 +1,16 @@
 """Runs a service's `validate` with a time limit, before its files are installed.
 
 `validate` is a command such as `nginx -t`. It runs through the helper process `view`, in which the
-new files appear at their final paths while the machine's own files stay untouched.
+new files appear at their final paths while the machine's own files stay untouched. It runs
+on standbys too, outside the fence, so that of a command cannot write to the service's data.
 """
 
 import os
 import tempfile
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from pathlib import Path
 
 import msgspec
 
@@ -18,10 +20,12 @@ from nefia.base.mask import Mask
 from nefia.base.program_output import MAX_OUTPUT_BYTES, cause_of_failure
 from nefia.base.system import module_command
 from nefia.base.text import printable
-from nefia.config.files import view
+from nefia.config.files import passed, view
 from nefia.config.files.changes import Change
 from nefia.config.files.places import failing_as
 from nefia.config.files.sets import FileSet
+from nefia.config.schema.service_base import Declared
+from nefia.config.service_files import File
 
 VALIDATE_SECONDS = 10.0
 SECONDS_PER_ENTRY = 0.002
@@ -29,10 +33,35 @@ SECONDS_PER_ENTRY = 0.002
 INHERITED = ("PATH", "LANG", "LC_ALL", "TZ", "HOME", "USER", "LOGNAME")
 
 
+def run_validators(
+    sets: Sequence[FileSet],
+    extra: Mapping[Path, File],
+    changes: Sequence[Change],
+    records: Path | None,
+) -> None:
+    """Run the validator of each set, unless the `records` say that its files have passed.
+
+    `changes` bring the `sets` and the `extra` files. Raises NefiaError.
+    """
+    known = passed.known(records) if records else []
+    for files in (each for each in sets if each.validate):
+        fingerprint = passed.fingerprint(files, sets, extra)
+        if fingerprint not in known:
+            run_validator(files, changes)
+            if records:
+                passed.remember(records, fingerprint)
+
+
 def run_validator(files: FileSet, changes: Sequence[Change]) -> None:
     """Raise NefiaError unless `validate` accepts the machine as `changes` would leave it."""
-    account = files.user, files.group
-    code, output = run_in_view(files.validate, dict(files.env), changes, account=account)
+    code, output = run_in_view(
+        files.validate,
+        dict(files.env),
+        changes,
+        account=(files.user, files.group),
+        directory=files.directory or "/",
+        declared=files.declared or None,
+    )
     if code == 0:
         return
     if code is None:
@@ -50,6 +79,8 @@ def run_in_view(
     changes: Sequence[Change],
     *,
     account: tuple[str | None, str | None] = (None, None),
+    directory: str = "/",
+    declared: Declared | None = None,
     seconds: float | None = None,
 ) -> tuple[int | None, bytes]:
     """Run a command that sees the machine as `changes` would leave it. Raises NefiaError.
@@ -58,7 +89,7 @@ def run_in_view(
     """
     inherited = {name: os.environ[name] for name in INHERITED if name in os.environ}
     with failing_as(command[0], "run"), tempfile.TemporaryDirectory() as root:
-        job = view.Job(root, [*changes], command, inherited, env, *account)
+        job = view.Job(root, [*changes], command, inherited, env, *account, directory, declared)
         building = SECONDS_PER_ENTRY * sum(each.new.count() for each in changes if each.new)
         return _run(msgspec.msgpack.encode(job), (seconds or VALIDATE_SECONDS) + building)
 

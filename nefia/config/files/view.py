@@ -12,6 +12,7 @@ import os
 import pwd
 import signal
 import stat
+import struct
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
@@ -24,14 +25,23 @@ from nefia.base.errors import NefiaError
 from nefia.base.linux import checked
 from nefia.config.files.changes import Change
 from nefia.config.files.places import opened
+from nefia.config.files.sets import is_within
+from nefia.config.schema.service_base import SCRATCH, Declared
+from nefia.linux import landlock
 
 NOT_RUN = 127
 """The exit code if the validator was not started. A shell uses it for a missing program too."""
 
 _MS_BIND = 1 << 12
+_MS_MOVE = 1 << 13
 _MS_REC = 1 << 14
 _MS_UNBINDABLE = 1 << 17
 _MS_PRIVATE = 1 << 18
+_SYS_MOUNT_SETATTR = 442
+"""The same on all architectures but Alpha and MIPS. It came with Linux 5.12."""
+_AT_FDCWD = -100
+_AT_RECURSIVE = 0x8000
+_MOUNT_ATTR_RDONLY = 1
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -45,13 +55,19 @@ class Job(msgspec.Struct, frozen=True):
     """The account's variables replace the inherited ones, and the service's `env` replaces both."""
     user: str | None
     group: str | None
+    directory: str
+    declared: Declared | None
+    """With it, the validator is confined like a command that has only `accept_local_data`."""
 
 
 def execute(job: Job) -> str:
     """Replace this process by the validator, or return why that is impossible."""
     try:
-        if job.changes:
+        read_only = _beyond_landlock(job.declared) if job.declared else []
+        if job.changes or read_only:
             _enter_view(Path(job.root), {Path(each.path): each for each in job.changes})
+        for place in read_only:
+            _make_read_only(place)
     except NefiaError as error:
         return error.message
     except OSError as error:
@@ -61,14 +77,17 @@ def execute(job: Job) -> str:
         )
     try:
         environment = job.inherited | _become(job.user, job.group) | job.environment
-        os.chdir("/")
+        if job.declared:
+            _confine(job.declared)
+        os.chdir(job.directory)
         os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # Python ignores it, and that is inherited.
         os.execvpe(job.command[0], job.command, environment)
     except KeyError as error:
         return f"there is no such account: {error}"
     except OSError as error:
-        return f"{job.command[0]}: {error.strerror}"
+        subject = job.directory if error.filename == job.directory else job.command[0]
+        return f"{subject}: {error.strerror}"
 
 
 def _enter_view(root: Path, changes: Mapping[Path, Change]) -> None:
@@ -85,7 +104,38 @@ def _enter_view(root: Path, changes: Mapping[Path, Change]) -> None:
     _mount("tmpfs", root, 0)
     _mount("none", root, _MS_UNBINDABLE)  # The view must not contain itself.
     _imitate(Path("/"), root, changes)
-    os.chroot(root)
+    # Landlock looks past a chroot, and would take the whole view for a part of /tmp.
+    os.chdir(root)
+    _mount(".", "/", _MS_MOVE)
+    os.chroot(".")
+
+
+def _beyond_landlock(declared: Declared) -> list[str]:
+    """Return the directories of lasting data that Landlock cannot close, as within an open place.
+
+    It looks at no others, since a standby's share may hang.
+    """
+    lasting = [*declared.data, *declared.shared_data]
+    if not landlock.why_unavailable():
+        open_places = (*SCRATCH, *declared.accept_local_data)
+        lasting = [it for it in lasting if any(is_within(it, place) for place in open_places)]
+    return [*filter(os.path.isdir, lasting)]
+
+
+def _make_read_only(directory: str) -> None:
+    _mount(directory, directory, _MS_BIND | _MS_REC)
+    attributes = struct.pack("=4Q", _MOUNT_ATTR_RDONLY, 0, 0, 0)
+    arguments = os.fsencode(directory), _AT_RECURSIVE, attributes, ctypes.c_size_t(len(attributes))
+    checked(_libc.syscall(_SYS_MOUNT_SETATTR, _AT_FDCWD, *arguments))
+
+
+def _confine(declared: Declared) -> None:
+    if landlock.why_unavailable():
+        return
+    for directory in declared.accept_local_data:
+        with suppress(OSError):  # The command gets a missing one too.
+            os.makedirs(directory)
+    landlock.allow_writes_only_in((*SCRATCH, *declared.accept_local_data))
 
 
 def _imitate(real: Path, copy: Path, changes: Mapping[Path, Change]) -> None:

@@ -190,7 +190,8 @@ def perform(config: Config, request: Request, records: Path) -> list[str]:
         with opened(resolve(records)) as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             _require_not_replayed(push, records / RECORD)
-            changes = writing.check(config, plan.file_sets, plan.files, plan.absent_files())
+            absent = plan.absent_files()
+            changes = writing.check(config, plan.file_sets, plan.files, absent, records)
             refuse(plan.data(config))  # Only now, since a service may have stored some meanwhile.
             if request.is_check:
                 _check_projects(config, plan, changes)

@@ -35,7 +35,7 @@ from nefia.config.files.places import (
 )
 from nefia.config.files.reading import current, directories_within
 from nefia.config.files.sets import Entry, FileSet, is_within
-from nefia.config.files.validator import run_validator
+from nefia.config.files.validator import run_validators
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import File
 
@@ -52,17 +52,17 @@ def check(
     sets: Sequence[FileSet],
     extra: Mapping[Path, File] | None = None,
     absent: Collection[str] = (),
+    records: Path | None = None,
 ) -> list[Change]:
     """Return the changes that `install` would make. Raises NefiaError if it could not make them, or
     if a validator refuses them.
 
-    The validators also see `extra`: other files that are about to be written.
+    The validators also see `extra`: other files that are about to be written. `records` is
+    the directory that remembers which files have passed.
     """
     changes = _writable_changes(config, sets, absent)
-    validated = [each for each in sets if each.validate and config.cluster.may_lead]
-    shown = _shown(extra) if validated and extra else []
-    for each in validated:
-        run_validator(each, changes + shown)
+    if config.cluster.may_lead and any(each.validate for each in sets):
+        run_validators(sets, extra or {}, changes + _shown(extra or {}), records)
     return changes
 
 

@@ -205,7 +205,8 @@ class ServiceBase:
             ARGUMENTS,
             "",
             "A command that exits with 0 within 10 s if `files` are valid. It sees the new files "
-            "at their own paths, before they are installed.",
+            "at their own paths, before they are installed. It runs on "
+            "[every server](../design/file-copies.md#validation), so it must start no work.",
         ),
     )
     check: tuple[str, ...] = field(
@@ -327,6 +328,13 @@ class ServiceBase:
     def directory_for(self, key: str) -> str | None:
         """Return the working directory of the command under `key`, or None if that is inherited."""
         return None
+
+    def has_files_in(self, directory: str) -> bool:
+        """Whether `files` include a directory or a part of it. Then every server has it."""
+        here = PurePath(directory)
+        return any(
+            here.is_relative_to(it) or PurePath(it).is_relative_to(here) for it in self.files
+        )
 
     @property
     def environment_file(self) -> str | None:

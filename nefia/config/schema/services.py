@@ -438,10 +438,9 @@ class CommandConfig(ProgramBase):
     directory: str | None = setting(
         optional(ABSOLUTE_PATH, absent=None),
         "",
-        "The working directory of `migrate`, `before_start`, `run`, `ready` and `check`. It does "
-        "not apply to "
-        "`can_run` and `validate`, since a standby may not have it mounted. Empty: the guard's, "
-        "which is `/` under systemd.",
+        "The working directory of `migrate`, `before_start`, `run`, `ready` and `check`. A standby "
+        "may not have it mounted, so it does not apply to `can_run`, and to `validate` only if "
+        "`files` have it or a part of it. Empty: the guard's, which is `/` under systemd.",
     )
     env_file: str | None = setting(
         optional(ENV_FILE, absent=None),
@@ -486,6 +485,8 @@ class CommandConfig(ProgramBase):
         return evolve(self, own_stop_seconds=LONGEST_SECONDS if must_save else 0.0)
 
     def directory_for(self, key: str) -> str | None:
+        if key == "validate" and self.directory and self.has_files_in(self.directory):
+            return self.directory
         return self.directory if key in IN_DIRECTORY else None
 
     @property

@@ -32,6 +32,7 @@ MISTAKES = (
     "missing entry point",
 )
 """What goes wrong *soon* does so some seconds after the service's first answer."""
+FOUND_BY_SMOKE_TEST = ("missing dependency",)
 FAILING_SQL = {
     "bad migration": "ALTER TABLE no_such_table ADD note text",
     "migration hangs": "DO 'BEGIN LOOP PERFORM pg_sleep(1); END LOOP; END'",
@@ -187,6 +188,7 @@ class Django(Application):
         options = ["--bind", f"{VIRTUAL_IP}:{PORT}", "--no-control-socket"]
         return {
             "run": [*python, "-m", "gunicorn", *options, "shop.wsgi"],
+            "validate": [*python, "manage.py", "check"],
             "migrate": [*python, "manage.py", "migrate", "--noinput"],
             "env": {"PYTHONPATH": f"{live}/vendor", "DJANGO_SETTINGS_MODULE": "shop.settings"},
         }
@@ -198,11 +200,10 @@ module.exports = {
   connection: { host: process.env.DATABASE_HOST, user: "postgres", database: "postgres" },
 };
 """
-EXPRESS_SERVER = """\
+EXPRESS_APP = """\
 const express = require("express");
 const knex = require("knex")(require("./knexfile"));
 
-{at_start}
 let firstRequestAt;
 const app = express();
 app.get("/", async (request, response) => {{
@@ -212,7 +213,11 @@ app.get("/", async (request, response) => {{
   await knex("orders").select("note{number}");
   response.send("version {number}");
 }});
-app.listen({port}, "{address}");
+module.exports = app;
+"""
+EXPRESS_SERVER = """\
+{at_start}
+require("./app").listen({port}, "{address}");
 """
 
 
@@ -237,13 +242,10 @@ class Express(Application):
 
     def write_code(self, number: int, mistake: str) -> None:
         self.write("knexfile.js", KNEXFILE)
-        code = EXPRESS_SERVER.format(
-            at_start=self.AT_START.get(mistake, ""),
-            in_request=self.IN_REQUEST.get(mistake, ""),
-            number=number,
-            address=VIRTUAL_IP,
-            port=PORT,
-        )
+        in_request = self.IN_REQUEST.get(mistake, "")
+        self.write("app.js", EXPRESS_APP.format(in_request=in_request, number=number))
+        at_start = self.AT_START.get(mistake, "")
+        code = EXPRESS_SERVER.format(at_start=at_start, address=VIRTUAL_IP, port=PORT)
         self.write("server.js", code)
 
     def write_migration(self, number: int, sql: str) -> None:

@@ -15,7 +15,14 @@ from tests.end_to_end.postgres import AS_POSTGRES, PROGRAMS
 from tests.lab.hosts import TOOLS, needs
 from tests.lab.observer import TRACEBACK, Check
 from tests.lab.services import virtual_ip
-from tests.trials.deployments.applications import DATABASE, MISTAKES, PORT, Django, Express
+from tests.trials.deployments.applications import (
+    DATABASE,
+    FOUND_BY_SMOKE_TEST,
+    MISTAKES,
+    PORT,
+    Django,
+    Express,
+)
 from tests.trials.deployments.servers import differences, page_for, three_servers
 from tests.waiting import at_leisure
 
@@ -66,7 +73,11 @@ def test_the_exit_code_says_which_version_serves(kind, sized, timeouts):
             print(f"{number} {mistake or 'good'}, from {server}: {seconds:.0f} s, {page} serves")
             print(pushed.stderr, flush=True)
 
-            assert pushed.returncode == (EXIT_REVERTED if mistake else 0), pushed.stdout
+            if mistake in FOUND_BY_SMOKE_TEST:
+                assert pushed.returncode not in (0, EXIT_REVERTED), pushed.stdout
+                assert "validate of shop refuses the files" in pushed.stderr
+            else:
+                assert pushed.returncode == (EXIT_REVERTED if mistake else 0), pushed.stdout
             assert "--force" not in pushed.stderr
             if not mistake:
                 last_good = number

@@ -156,7 +156,8 @@ def deploy(site, page, name, services):
 
 def test_the_importer_with_asyncio(site, deployable):
     name = "async_importer.py"
-    old = deploy(site, PAGE, name, SERVICE.replace("importer.py", name))
+    services = SERVICE.replace("importer.py", name).replace("import ", "import async_")
+    old = deploy(site, PAGE, name, services)
     await_progress(old)
     with faults.switchover(old):
         await_progress(site.serving(but=old))
@@ -165,7 +166,9 @@ def test_the_importer_with_asyncio(site, deployable):
 @pytest.mark.parametrize("name", ["worker.py", "async_worker.py"])
 def test_the_workers_of_the_queue(site, deployable, name):
     [services] = [each.text for each in blocks(QUEUE) if "squares-in-python" in each.text]
-    old = deploy(site, QUEUE, name, services.replace("worker.py", name))
+    module = name.removesuffix(".py")
+    services = services.replace("worker.py", name).replace("import worker", f"import {module}")
+    old = deploy(site, QUEUE, name, services)
 
     def square(machine, number):
         client = nefia.Client(machine.socket)
