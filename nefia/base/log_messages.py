@@ -184,6 +184,8 @@ MESSAGES = {
     "output_dropped": "Some lines of a service were not logged, since they came too fast.",
     "step_failed": "A step of starting or stopping a service failed.",
     "stop_signal_passed_on": "Sent a worker's stop signal to a process that has lost its parent.",
+    "sync_failed": "A share has not taken all writes of a service that has ended.",
+    "share_not_synced": "A stopped service's writes are not on its share; the sync is repeated.",
     "stop_failed": "A planned stop failed, or had to kill the service.",
     "failed_stops_not_recorded": "Could not record a failed stop for the next daemon.",
     "stop_took_too_long": "A service did not stop within its timeout.",

@@ -14,7 +14,8 @@ A tenure begins after these steps:
 A tenure ends with a planned stop, which commits `released`, or with the lease. The guard's view of
 the lease counts, since only that is certain to be enforced. `_End` lists the ends, and what the
 leader does after each. Before a planned stop, the running tenure waits for its workers' jobs
-(`node.job_wait`).
+(`node.job_wait`). After it, `released` waits until the services' shares have all their writes
+(`services.shares.claims`).
 
 A tenure that ends with the lease has **lapsed**, and the guard **keeps** its virtual IPs and
 tunnels for a moment. If the node resumes its term in time, they go on. Everything else needs a new
@@ -111,12 +112,15 @@ class _End(Enum):
     EXPIRED = str(causes.TenureExpired())
     """The leadership is over, or the guard let the lease run out although it was renewed in time. A
     node that still leads resigns."""
+    UNSYNCED = "a share has not taken a stopped service's writes"
+    """The leader resigns without `released`, so its successor waits until the lease has ended."""
 
 
 _CAUSES = {
     _End.RELEASED: causes.TenureReleased(),
     _End.REFUSED: causes.TenureRefused(),
     _End.EXPIRED: causes.TenureExpired(),
+    _End.UNSYNCED: causes.TenureExpired(),
 }
 """The cause for which a leader resigns after each of these ends.
 
@@ -160,7 +164,7 @@ class TenureManager(LeaderServices):
             on_jobs_timeout=self._on_jobs_timeout,
             health=self._health,
             hold=self._hold,
-            remains=lambda name: self._guard is not None and name in self._guard.remains,
+            remains=self._has_remains,
             keeps=self._keeps,
         )
         self.supervisor.want(node.member_health.placement.stopped)
@@ -184,6 +188,11 @@ class TenureManager(LeaderServices):
         guard.on_lease = self._acknowledged
         guard.on_remains = self.supervisor.note_remains
         self.supervisor.note_remains()
+
+    def _has_remains(self, name: str) -> bool:
+        """A service counts as stopping until its shares are synced."""
+        guard = self._guard
+        return guard is not None and (name in guard.remains or guard.shares.awaits_sync(name))
 
     # One leadership, from the beginning of a lease to its end.
 
@@ -320,6 +329,7 @@ class TenureManager(LeaderServices):
                 _log.warning("tenure_refused", term=tenure.term, error=error.message)
                 return False
             self._state.guard_accepted()
+            self._guard.shares.tenure_begins()
             self._guard.renew(self._lease_end)  # The lease may have been extended meanwhile.
             acquired = PledgeTenure(tenure.term, commitment)
         await self._commit(acquired)
@@ -343,12 +353,18 @@ class TenureManager(LeaderServices):
     async def _run(self, tenure: Tenure) -> _End:
         """Run the services until a planned stop has finished. Raises GuardLost."""
         lost: list[GuardLost] = []
+        unsynced: list[str] = []
 
         async def watch_guard() -> None:
             lost.append(await self._guard_lost(tenure))
             supervision.cancel_scope.cancel()
 
+        async def watch_syncs() -> None:
+            unsynced.append(await (await self._some_guard()).shares.failure())
+            supervision.cancel_scope.cancel()
+
         async with trio.open_nursery() as supervision:
+            supervision.start_soon(watch_syncs)
             async with trio.open_nursery() as until_stop:
                 until_stop.start_soon(watch_guard)
                 if self._before_services is not None:
@@ -362,21 +378,28 @@ class TenureManager(LeaderServices):
             supervision.cancel_scope.cancel()
         if lost:
             raise lost[0]
+        if unsynced:
+            return _End.UNSYNCED
         return await self._release(tenure)
+
+    async def _some_guard(self) -> Guard:
+        """Return the guard. A node without one gets it from a reload, if ever."""
+        if self._guard is None:
+            await self._guard_added.wait()
+        assert self._guard is not None
+        return self._guard
 
     async def _guard_lost(self, tenure: Tenure) -> GuardLost:
         """Wait until the guard is lost. A guard that a reload adds first joins the tenure.
 
         Until it has, only services inside this process run, and the daemon's lease fences them.
         """
-        if self._guard is None:
-            await self._guard_added.wait()
-        assert self._guard is not None
+        guard = await self._some_guard()
         if not self._state.guard_has_accepted:
-            await self._guard.over()
+            await guard.over()
             if not await self._begin(tenure):
                 return GuardLost("it has refused to join the tenure")
-        return await self._guard.lost()
+        return await guard.lost()
 
     def _hold(self) -> str:
         """Return why no service may start now, or ""."""
@@ -473,15 +496,23 @@ class TenureManager(LeaderServices):
 
     async def _release(self, tenure: Tenure) -> _End:
         """Commit that the services have stopped, once the guard finds nothing left of them."""
+        await self._wait_for_syncs()  # The guard's tenure has to last, or the lease would end this.
         self._replica.hold_proposals(HOLD_SECONDS)
         if guard := self._tenure_guard:
             guard.end(self._stop_reason)
             await guard.over()
+        await self._wait_for_syncs()  # A service that had to be killed has ended only now.
+        if self._guard is not None and not self._guard.shares.are_settled:
+            return _End.UNSYNCED
         # The lease may hold although nothing commits. Without `released`, a successor only waits.
         seconds = self._replica.raft.options.heartbeat_timeout
         with self._clock.deadline_scope(self._clock.now() + seconds):
             await self._commit(ReleaseTenure(tenure.term))
         return _End.RELEASED
+
+    async def _wait_for_syncs(self) -> None:
+        if self._guard is not None:
+            await self._guard.shares.wait_for_syncs()
 
     # Ending.
 
@@ -751,7 +782,7 @@ class TenureManager(LeaderServices):
         remains = self._guard.remains if self._guard else {}
         due = self._clock.now() - self._budget - seconds
         late = (name for name, since in self.supervisor.lingering if since <= due)
-        return [name for name in dict.fromkeys(late) if remains[name] is Remains.SERVICE]
+        return [name for name in dict.fromkeys(late) if remains.get(name) is Remains.SERVICE]
 
     # Reports to the cluster.
 

@@ -8,12 +8,14 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from nefia.api.services import ServiceDetail
+from nefia.base.clock import TrioNodeClock
 from nefia.base.commitment import SECRET_BYTES, commitment_of
 from nefia.base.errors import GuardLost, ServiceFailed
 from nefia.config.schema.services import CommandConfig, WireguardConfig
 from nefia.node.fence_proofs import FenceProofs
 from nefia.raft.effects import Role
 from nefia.services.embedded import EmbeddedConfig
+from nefia.services.shares.claims import ShareClaims
 from nefia.services.tenure import TenureManager
 from tests.node.staged import StagedNode
 
@@ -82,6 +84,7 @@ class StagedGuard:
         self.lease_end = -math.inf
         self.kept = self.keepable = frozenset()
         self.remains = {}
+        self.shares = ShareClaims(self, TrioNodeClock())
         self.why_missing = self.refusal = ""
         self.begin_seconds = 0.0
         self.busy_until = 0.0

@@ -73,6 +73,7 @@ class Machine:
         guard = SimpleNamespace(
             started={}, services={}, remains={}, ask=self.ask, send=id, projects=lambda: keeper
         )
+        guard.shares = SimpleNamespace(claim=AsyncMock(return_value=()))
         self.applied = {}
         guard.applied_files = lambda: self.applied
         guard.failed_stops = self.failed_stops = FailedStops(state_dir, TrioNodeClock())

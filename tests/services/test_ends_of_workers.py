@@ -50,6 +50,7 @@ def guard(tmp_path, monkeypatch):
     guard = SimpleNamespace(started={}, services={}, remains={}, configured=(), sent=[], error="")
     guard.state_dir = tmp_path
     guard.ask = ask
+    guard.shares = SimpleNamespace(claim=AsyncMock(return_value=()))
     guard.send = guard.sent.append
     guard.now = trio.current_time
     guard.sleep = trio.sleep
