@@ -56,6 +56,7 @@ async def starting(nursery, tmp_path):
 
     guard = SimpleNamespace(started={}, services={}, remains={}, state_dir=tmp_path)
     guard.ask, guard.send, guard.sleep, guard.forget = ask, id, sleep, id
+    guard.shares = ShareClaims(guard, clock=None)
     it.guard = guard
     guard.promotions = SimpleNamespace(stopped=id)
     it.service = portal.PortalService(PortalConfig(name="portal", url="https://a.example"), guard)
