@@ -67,6 +67,14 @@ PushSlot: TypeAlias = Annotated[
 PushCounter: TypeAlias = Annotated[
     Integer, Meta(description="The number of this push within `slot`, as for `kv_put`.")
 ]
+ByTask: TypeAlias = Annotated[
+    str,
+    Meta(
+        description="The id of the leased task whose work this push is. A full state takes one "
+        "such push from each attempt. Below feature level 13 it is ignored."
+    ),
+]
+ByToken: TypeAlias = Annotated[Integer, Meta(description="The `token` of that task.")]
 OnlyQueue: TypeAlias = Annotated[str, Meta(description="Only the tasks in this queue.")]
 OnlyHost: TypeAlias = Annotated[str, Meta(description="Only the tasks for this host.")]
 
@@ -411,6 +419,8 @@ class QueuePush(TaskParams, Change[Pushed]):
     """The period of a schedule for which this task is the run."""
     slot: PushSlot = ""
     slot_counter: PushCounter = 0
+    by_task: ByTask = ""
+    by_token: ByToken = 0
 
     def check(self) -> Self:
         _check_slot(self)
@@ -428,6 +438,8 @@ class QueuePushMany(Change[PushedMany]):
     """The period of a schedule for which these tasks are the runs."""
     slot: PushSlot = ""
     slot_counter: PushCounter = 0
+    by_task: ByTask = ""
+    by_token: ByToken = 0
 
     def check(self) -> Self:
         _check_slot(self)

@@ -25,9 +25,11 @@ from nefia.base.errors import (
     NotFound,
     NotLeader,
     OutcomeUnknown,
+    Overloaded,
     ShuttingDown,
 )
 from nefia.client.admin_client import new_request_id
+from nefia.client.running_task import as_push_of_task
 
 FIRST_PAUSE_SECONDS = 0.005
 RETRY_SECONDS = 0.2
@@ -82,9 +84,9 @@ class Attempts[R]:
             return True
         return isinstance(error, self._transient)
 
-    def has_dropped_slot(self, error: NefiaError) -> bool:
-        """Return True if the next attempt must follow at once, with the plain `request`."""
-        return False
+    def revised(self, sent: Request[R], error: NefiaError) -> Request[R] | None:
+        """Return another form of the request, if an attempt with it must follow at once."""
+        return None
 
     def raise_if_final(self, error: NefiaError, *, is_last: bool) -> None:
         """Take note of a failed attempt, and return only if another one should follow."""
@@ -178,6 +180,7 @@ class SlotAttempts[R](Attempts[R]):
     ) -> None:
         self._slots = slots
         self._slot: WriterSlot | None = None
+        self._has_found_state_full = False
         self.request_in_slot = request
         """The request for a daemon that knows slots."""
         if request.borrows_slot and not request_id:
@@ -188,14 +191,22 @@ class SlotAttempts[R](Attempts[R]):
                 self.request_in_slot = in_slot
         super().__init__(request, request_id)
 
-    def has_dropped_slot(self, error: NefiaError) -> bool:
-        """A daemon or a leader of 0.10.0 takes the slot of a push for an unknown parameter."""
-        if self.request is None or self.request_in_slot is self.request:
-            return False
-        if self.request.action != _PUSH or not isinstance(error, InvalidArgument):
-            return False
-        self.request_in_slot = self.request
-        return True
+    def revised(self, sent: Request[R], error: NefiaError) -> Request[R] | None:
+        """A push that finds the state full names the running task, if there is one.
+
+        A daemon or a leader of 0.11.0 takes that for an unknown parameter, and one of 0.10.0 the
+        slot. The push then goes without.
+        """
+        if sent.action != _PUSH:
+            return None
+        if isinstance(error, Overloaded) and not self._has_found_state_full:
+            self._has_found_state_full = True
+            return as_push_of_task(sent)
+        if not isinstance(error, InvalidArgument) or sent is self.request:
+            return None
+        if sent is self.request_in_slot and self.request is not None:
+            self.request_in_slot = self.request
+        return self.request_in_slot
 
     def __enter__(self) -> Self:
         return self

@@ -143,8 +143,8 @@ class Caller(ABC):
             try:
                 result = await self._ask(path, request, seconds, attempts.request_id, consistency)
             except NefiaError as error:
-                if attempts.has_dropped_slot(error):
-                    request = attempts.request or request
+                if revised := attempts.revised(request, error):
+                    request = revised
                     continue
                 if is_temporary(error):
                     pause = repeat(

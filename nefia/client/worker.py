@@ -19,6 +19,7 @@ from nefia.client.held_tasks import MAX_TASKS, Held, HeldTasks
 from nefia.client.held_tasks import Lease as Lease
 from nefia.client.overrun import Overrun, overrun_of
 from nefia.client.reports import AttemptFailed, Outcome
+from nefia.client.running_task import RUNNING
 from nefia.client.task_text import error_text
 from nefia.client.termination import exits_deferred, sigterm_deferred
 from nefia.client.typed_client import Client, Task
@@ -188,7 +189,8 @@ class Worker(BaseWorker):
     def _call(self, held: Held) -> object:
         self._is_in_task = True
         try:
-            return self._do(held.task, held.lease)
+            with RUNNING.set((held.task.id, held.task.token)):
+                return self._do(held.task, held.lease)
         finally:
             self._is_in_task = False
 

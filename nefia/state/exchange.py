@@ -41,10 +41,15 @@ def _apply(report: Report, task: Task, queue: Queue, budget: Budget, now: int) -
     if refusal := budget.refusal(report, adds_id=False, now=now):
         return refusal
     if isinstance(report, FailTask):
-        return queue.fail(report, now)
+        return fail(queue, budget, report, now)
     if task.state is DEAD:  # The budget has counted on the room that an unfinished task frees.
         budget.spare_bytes = 0
     return queue.ack_even_if_late(task, report, now)
+
+
+def fail(queue: Queue, budget: Budget, report: FailTask, now: int) -> Outcome:
+    """Apply a failure that has been admitted, whether it has come in an exchange or alone."""
+    return queue.fail(report, now, has_room=budget.has_room_for_error(report))
 
 
 def still_leased(first: LeasesOutcome, queue: Queue, now: int) -> Outcome:

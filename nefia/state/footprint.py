@@ -13,7 +13,9 @@ from nefia.api.hub.plain_settings import plain_settings
 from nefia.state.commands import NewTask, OpenSession, PutValue
 from nefia.state.records import (
     DONE,
+    LEASED,
     NUMBER_BYTES,
+    PENDING,
     AnswerOutcome,
     ApplicationOutcome,
     Grant,
@@ -127,6 +129,14 @@ def of_finished(task: Task) -> int:
     if task.key or task.priority or task.error:
         content_bytes = of_content((task,))
     return (DONE_BYTES if task.state is DONE else TASK_BYTES) + content_bytes * 3 // 2
+
+
+def of_passing(task: Task) -> int:
+    """Return what a leased task counts without its key, and what a pending task's error counts."""
+    if task.state is LEASED:
+        content_bytes = len(task.payload) + (of_text(task.error) if task.error else 0)
+        return TASK_BYTES + UNFINISHED_BYTES + content_bytes * 3 // 2
+    return weighted(of_text(task.error)) if task.error and task.state is PENDING else 0
 
 
 def of_session(session: Session | OpenSession) -> int:

@@ -60,15 +60,30 @@ def trimmed(value: object) -> object:
         return [trimmed(item) for item in value]
     if not isinstance(value, Struct) or not has_grown(type(value)):
         return value
-    fields = [trimmed(item) for item in structs.astuple(value)]
-    config = value.__struct_config__
-    if not config.array_like:
-        return type(value)(*fields)
-    for name, (_, default) in reversed(later_fields(type(value)).items()):
-        if getattr(value, name) != default:
-            break
-        fields.pop()
-    return fields if config.tag is None else [config.tag, *fields]
+    return _trimmer(type(value))(value)
+
+
+@cache
+def _trimmer(kind: type[Struct]) -> Callable[[Any], object]:
+    """Return `trimmed` for a class that has grown. It is quick, since each task passes it."""
+    config = kind.__struct_config__
+    grown = [position for position, it in enumerate(structs.fields(kind)) if has_grown(it.type)]
+    defaults = [default for _, default in reversed(later_fields(kind).values())]
+
+    def trim(value: Struct) -> object:
+        fields = list(structs.astuple(value))
+        for default in defaults:
+            if fields[-1] != default:
+                break
+            del fields[-1]
+        for position in grown:
+            if position < len(fields):
+                fields[position] = trimmed(fields[position])
+        if not config.array_like:
+            return kind(*fields)
+        return fields if config.tag is None else [config.tag, *fields]
+
+    return trim
 
 
 @cache

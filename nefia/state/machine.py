@@ -17,10 +17,10 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import chain, islice
-from typing import Any
+from typing import Any, get_args
 
 from nefia.base.errors import InvalidArgument, NotFound, OtherMachine
-from nefia.base.feature_levels import TRIALS_LEVEL
+from nefia.base.feature_levels import LEVEL_OF_0_12, TRIALS_LEVEL
 from nefia.raft.configuration import RECOVERED, REMOVED, Configuration
 from nefia.raft.timing import MAX_EPOCHS_AHEAD, epoch_of, first_of_epoch
 from nefia.state import commands
@@ -34,7 +34,7 @@ from nefia.state.cluster.trials import TrialTable
 from nefia.state.commands import PLAIN_PUSHES, Change, Command, PushTasks
 from nefia.state.consistency import checked
 from nefia.state.deduplication import RequestCache, with_texts, without_texts
-from nefia.state.exchange import apply_reports, still_leased
+from nefia.state.exchange import apply_reports, fail, still_leased
 from nefia.state.kv import KvStore
 from nefia.state.memory_limit import Budget
 from nefia.state.migrations import assignments, lost_defaults, vpn_restores
@@ -42,25 +42,21 @@ from nefia.state.migrations.entries_format3 import Format3Change
 from nefia.state.queue import share
 from nefia.state.queue.detached import DetachedTasks
 from nefia.state.queue.index import timer_ms
-from nefia.state.queue.keys import SpentKeys
 from nefia.state.queue.order import HostOrders
 from nefia.state.queue.schedules import Job, last_run, scheduled_jobs
-from nefia.state.queue.successes import Successes
 from nefia.state.queue.tasks import Queue, interned
 from nefia.state.queue.unserved import Unserved, unserved_queues
 from nefia.state.records import (
     KINDS,
+    AboutTasks,
     AnswerOutcome,
     ApplicationPart,
     ApplicationState,
     Counters,
-    DeadTaskFate,
     DeadTaskKeeping,
     Denial,
-    Detached,
     Event,
     ExchangeOutcome,
-    HostOrder,
     KeyValue,
     LeasesOutcome,
     Memory,
@@ -68,9 +64,9 @@ from nefia.state.records import (
     Period,
     PushedOutcome,
     QueueRates,
+    QueueSetting,
     QueueStats,
     Record,
-    RedoneTask,
     Refusal,
     Request,
     Restore,
@@ -80,9 +76,7 @@ from nefia.state.records import (
     SpentKey,
     StateLimit,
     Statement,
-    SuccessBlock,
     Task,
-    TaskPlace,
     TaskRetention,
     TasksOutcome,
     TaskState,
@@ -108,30 +102,17 @@ from nefia.state.tunnels.secrets import reseal, store_secret
 from nefia.state.tunnels.together import take_all
 from nefia.state.tunnels.visitors import Visitors
 from nefia.state.validation import task_number
-from nefia.state.watch_events import WatchEvent, session_event, task_event
+from nefia.state.watch_events import WatchEvent, is_unseen, session_event, task_event
 
 INITIAL_COUNTERS = Counters(0, 0, 0, 0, 0, 0)
 _FINISHED = (TaskState.DONE, TaskState.DEAD, TaskState.CANCELLED)
 
 _OWN_RECORDS: dict[Restore, tuple[type[Record], ...]] = {
-    Restore.REPLACE: (
-        Session,
-        Task,
-        SpentKey,
-        SuccessBlock,
-        RedoneTask,
-        Period,
-        DeadTaskFate,
-        HostOrder,
-        TaskPlace,
-        Detached,
-        KeyValue,
-    ),
+    Restore.REPLACE: (Session, Task, Period, *get_args(AboutTasks), KeyValue),
     Restore.KEEP: (
         Counters,
         StateLimit,
-        DeadTaskKeeping,
-        TaskRetention,
+        *get_args(QueueSetting),
         Event,
         Memory,
         ApplicationState,
@@ -188,19 +169,7 @@ class Machine:
         """The cluster time of the state. It never decreases."""
         self._session_gc_ms = counters.session_gc_ms
         self._sessions = Sessions(of[Session])
-        self._queue = Queue(of[Task], counters, of[Period])
-        self._queue.keeping = next(iter(of[DeadTaskKeeping]), None)
-        self._queue.retention = next(iter(of[TaskRetention]), None)
-        self._queue.spent = SpentKeys(of[SpentKey])
-        self._queue.successes = Successes(of[SuccessBlock])
-        for redone in of[RedoneTask]:
-            self._queue.failed.load(redone)
-        for fate in of[DeadTaskFate]:
-            self._queue.set_fate(fate)
-        for record in (*of[HostOrder], *of[TaskPlace]):
-            self._queue.order.load(record)
-        for detached in of[Detached]:
-            self._queue.detached.load(detached, self._queue.table.get(detached.number))
+        self._queue = Queue(counters, of)
         self.kv = KvStore(of[KeyValue], self._queue)
         self._requests = RequestCache(of[Request], self._queue.table.get, of[Slot])
         self._history = History(of[Event])
@@ -328,9 +297,12 @@ class Machine:
 
     def _handlers_of_tasks(self) -> dict[type[Command], Callable[..., Outcome]]:
         queue = self._queue
+        fail_within_limit = partial(fail, queue, self.budget)
         return {
             PushTasks: queue.push,
             commands.PushInSlot: queue.push,
+            commands.PushByTask: queue.push_by_task,
+            commands.PushByTaskInSlot: queue.push_by_task,
             commands.PushBeaconEvent: queue.push_beacon_event,
             commands.PushClusterEvent: queue.push,
             commands.PushPeriod: partial(self.schedules.push_period, queue),
@@ -349,9 +321,9 @@ class Machine:
             commands.AckAction: queue.ack_action,
             commands.AckWithLongResult: queue.ack,
             commands.AckWithSubstitute: queue.ack,
-            commands.FailTask: queue.fail,
-            commands.FailWithLongError: queue.fail,
-            commands.PostponeTask: queue.fail,
+            commands.FailTask: fail_within_limit,
+            commands.FailWithLongError: fail_within_limit,
+            commands.PostponeTask: fail_within_limit,
             commands.ReleaseClaim: _weakly(self._release_claim),
             commands.ReleaseDelivery: _weakly(self._release_claim),
             commands.CancelTask: queue.cancel,
@@ -499,6 +471,8 @@ class Machine:
             self._queue.begin_evicting()
             self.budget.spare_bytes = 0
             lost_defaults.end(self.tunnels)
+        if configuration.features >= LEVEL_OF_0_12:
+            self._queue.begin_level_13()
         self._history.configured(index, term, self.time_ms, configuration)
         if configuration.note.kind == RECOVERED:  # A restore from a backup begins like this too.
             self.tunnels.void_after_recovery()
@@ -611,15 +585,8 @@ class Machine:
         now = max(self.time_ms, new.begin.time_ms)
         self.tunnels = self._tunnels_after(command, new, now)
         self.time_ms = now
-        new.queue.index.finish_insert()
-        new.queue.last_task = max(new.queue.last_task, old.last_task)
-        new.queue.last_token = max(new.queue.last_token, old.last_token, command.first)
-        new.queue.retention_ms = old.retention_ms
-        new.queue.keeping = old.keeping
-        new.queue.retention = old.retention
-        if old.retention is not None and not new.queue.order.hosts.records:
-            new.queue.order.begin()  # The tasks may be from below feature level 12.
-        new.queue.table.observe = old.table.observe
+        new.queue.take_over_from(old)
+        new.queue.last_token = max(new.queue.last_token, command.first)
         new.sessions.table.observe = self._sessions.table.observe
         new.kv.entry_term = self.kv.entry_term
         self.kv = new.kv
@@ -677,17 +644,7 @@ class Machine:
             hash_sum([self._counters()])
             + hash_sum([self.budget.limit])
             + self._sessions.table.digest()
-            + self._queue.table.digest()
-            + self._queue.index.periods.digest()
-            + self._queue.dead.fates.digest()
-            + self._queue.order.hosts.digest()
-            + self._queue.order.places.digest()
-            + self._queue.detached.table.digest()
-            + hash_sum([self._queue.keeping])
-            + hash_sum([self._queue.retention])
-            + self._queue.spent.table.digest()
-            + self._queue.successes.blocks.digest()
-            + self._queue.failed.redone.digest()
+            + self._queue.digest()
             + self.kv.table.digest()
             + self._requests.table.digest()
             + self._requests.slots.table.digest()
@@ -913,8 +870,7 @@ class Machine:
             machine = weakref.proxy(self)
 
             def observe_task(old: Task | None, new: Task | None) -> None:
-                is_cut = old and new and old.state is TaskState.DONE
-                if not is_cut:
+                if not (old and new and is_unseen(old, new)):
                     notify(task_event(old, new))
 
             self._queue.table.observe = observe_task
@@ -932,35 +888,23 @@ class Machine:
         lazy, and later changes do not affect it.
         """
         tasks = self._queue.table.snapshot()
+        of_queue = self._queue.records()
+        spent_keys = of_queue.pop(SpentKey)  # Released snapshots have them after the store's keys.
         requests = self._requests.table.snapshot()
         sessions = self._sessions.table.records
         session_ids = list(self._sessions.ids)
-        periods = self._queue.index.periods.records
-        fates = self._queue.dead.fates.records
-        host_orders = self._queue.order.hosts.records
-        places = self._queue.order.places.records
-        detached = self._queue.detached.table.records
-        redone = self._queue.failed.redone.records
-        successes = self._queue.successes.blocks.records
         events = self._history.table.records
         event_numbers = self._history.numbers()
         own: Iterator[Record] = chain(
-            filter(None, (self._counters(), self.budget.limit, self._queue.keeping)),
-            filter(None, (self._queue.retention,)),
+            filter(None, (self._counters(), self.budget.limit)),
+            self._queue.settings,
             self.statements.in_order(),
             self.trials.in_order(),
             self.schedules.in_order(),
             map(sessions.__getitem__, session_ids),
-            map(periods.__getitem__, sorted(periods)),
-            tasks,
-            map(fates.__getitem__, sorted(fates)),
-            map(host_orders.__getitem__, sorted(host_orders)),
-            map(places.__getitem__, sorted(places)),
-            map(detached.__getitem__, sorted(detached)),
-            map(redone.__getitem__, sorted(redone)),
-            map(successes.__getitem__, sorted(successes)),
+            *of_queue.values(),
             self.kv.table.snapshot(),
-            self._queue.spent.table.snapshot(),
+            spent_keys,
             (without_texts(request, tasks.get) for request in requests),
             self._requests.slots.in_order(),
             map(events.__getitem__, event_numbers),

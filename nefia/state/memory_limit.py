@@ -27,6 +27,9 @@ From feature level 12 on, these rules come on top:
 * A result or a short error is always admitted. Instead, no task is claimed while the state is above
   the ceiling of ongoing work, and the number of leases is bounded (`queue.tasks.most_leases`).
 
+From feature level 13 on, a running task and a small queue can push into a full state
+(`queue.reserves`), and a long error is shortened instead of refused.
+
 The events of beacons are new work, and have two more bounds, so that no sender can stop the queue.
 Their tasks together get half of the limit. A sender gets no more than what is left of that half: if
 the limit is 16 MiB, one noisy sender stops at 4 MiB, a second at 2 MiB, and a third at 1 MiB. So
@@ -46,7 +49,7 @@ from nefia.state.commands import PLAIN_PUSHES, Command, NewTask, PushTasks, PutV
 from nefia.state.deduplication import RequestCache, without_payloads
 from nefia.state.footprint import MAX_CHARACTER_BYTES, MAX_NEW_KEY_BYTES, MAX_NEW_TASK_BYTES
 from nefia.state.kv import KvStore
-from nefia.state.queue import share
+from nefia.state.queue import reserves, share
 from nefia.state.queue.tasks import Queue
 from nefia.state.records import (
     NoRoomYet,
@@ -293,13 +296,45 @@ class Budget:
         """
         if type(command) is commands.PushBeaconEvent and (over := self._over_share(command, now)):
             return over
-        if self._queue.retention is not None:
-            if type(command) in _REPORTS:
-                self._admit_report(command, now)
-                return None
-            if over := self._over_share_or_reserve(command, now):
-                return over
-        return self._over_limit(command, adds_id, now)
+        if self._queue.retention is None:
+            return self._over_limit(command, adds_id, now)
+        is_level_13 = self._queue.level is not None
+        if type(command) in _REPORTS or (is_level_13 and type(command) in _LONG_TEXTS):
+            self._admit_report(command, now)
+            return None
+        over = self._over_share_or_reserve(command, now) or self._over_limit(command, adds_id, now)
+        if over and is_level_13 and self._fits_reserve(command, adds_id, now):
+            self.spare_bytes = 0
+            return self._requests.refusal() if adds_id else None
+        return over
+
+    def _fits_reserve(self, command: Command, adds_id: bool, now: int) -> bool:
+        limit = self.limit
+        if limit is None or type(command) not in PLAIN_PUSHES:
+            return False
+        assert isinstance(command, PushTasks)
+        push = reserves.Push(
+            command,
+            used_bytes=self.used_bytes,
+            growth_bytes=self._growth_bytes(command, adds_id, now),
+            request_ids_bytes=self._requests.footprint_bytes,
+        )
+        base_bytes = limit.limit_bytes + limit.excess_bytes
+        if reserves.fits_as_successor(push, self._queue, base_bytes, now):
+            return True
+        if push.used_bytes + push.growth_bytes > _essential_ceiling(limit):
+            return False
+        return reserves.fits_in_small_queue(push, self._queue, _ceiling_of_all_pushes(limit))
+
+    def has_room_for_error(self, failure: commands.FailTask) -> bool:
+        """Tell whether an admitted failure may keep its whole error."""
+        limit = self.limit
+        if limit is None or self._queue.level is None:
+            return True
+        error_bytes = footprint.of_text(failure.error)
+        if error_bytes <= limits.SHORT_TEXT_BYTES:
+            return True
+        return self.used_bytes + footprint.weighted(error_bytes) <= self._long_text_ceiling(limit)
 
     def _over_limit(self, command: Command, adds_id: bool, now: int) -> Refusal | None:
         limit = self.limit
@@ -468,6 +503,8 @@ class Budget:
             more = ", and the reserve for claims, results and errors is used up"
         elif is_push and self._has_share:
             more = ", of which pushes leave a sixteenth to the store and the sessions"
+            if self._queue.level is not None:
+                more += ", and half as much to small queues"
         usage = self.usage()
         step = _DELETE_KEYS if usage.kv_bytes > usage.tasks_bytes else _REMOVE_TASKS
         kind = NoRoomYet if is_push and self._is_draining(now) else Refusal
@@ -489,17 +526,21 @@ class Budget:
         return ready_ms is not None and now < ready_ms + WORKER_START_MS
 
     def _push_ceiling(self, limit: StateLimit) -> int:
-        left_bytes = limit.limit_bytes // LEFT_BY_PUSHES_DIVISOR if self._has_share else 0
-        return limit.limit_bytes - left_bytes
+        if self._queue.level is not None:
+            return _ceiling_of_all_pushes(limit) - limit.limit_bytes // reserves.RESERVE_DIVISOR
+        return _ceiling_of_all_pushes(limit) if self._has_share else limit.limit_bytes
+
+    def _long_text_ceiling(self, limit: StateLimit) -> int:
+        kept_bytes = FINISHING_BYTES * (self._queue.unfinished - 1)
+        # No ceiling may lie below the limit, or `spare_bytes` would admit what others refuse.
+        return max(limit.limit_bytes, _work_ceiling(limit) - kept_bytes)
 
     def _ceiling(self, command: Command, limit: StateLimit) -> int:
         """Return the size up to which a command that is not essential may grow the state."""
         if type(command) in PLAIN_PUSHES:
             return self._push_ceiling(limit)
         if type(command) in _LONG_TEXTS:
-            kept_bytes = FINISHING_BYTES * (self._queue.unfinished - 1)
-            # No ceiling may lie below the limit, or `spare_bytes` would admit what others refuse.
-            return max(limit.limit_bytes, _work_ceiling(limit) - kept_bytes)
+            return self._long_text_ceiling(limit)
         if type(command) in _ONGOING_WORK:
             return _work_ceiling(limit)
         if type(command) is commands.PushClusterEvent:
@@ -573,6 +614,10 @@ def _is_essential(command: Command) -> bool:
 def _must_be_remembered(command: Command, outcome: Outcome) -> bool:
     """Return True if the change took effect and was admitted with room for its request id."""
     return not isinstance(outcome, Refusal) and not _is_essential(command)
+
+
+def _ceiling_of_all_pushes(limit: StateLimit) -> int:
+    return limit.limit_bytes - limit.limit_bytes // LEFT_BY_PUSHES_DIVISOR
 
 
 def _work_ceiling(limit: StateLimit) -> int:

@@ -36,20 +36,13 @@ from nefia.state.records import (
     RECORD_OVERHEAD_BYTES,
     AboutTasks,
     Counters,
-    DeadTaskFate,
-    Detached,
     DisabledKey,
-    HostOrder,
     KeyValue,
     PeerProfile,
     Period,
     Record,
-    RedoneTask,
     Session,
-    SpentKey,
-    SuccessBlock,
     Task,
-    TaskPlace,
     TunnelAccess,
     TunnelDefaults,
     TunnelPeer,
@@ -226,7 +219,7 @@ class PendingRestore:
             ready_before_task=begin.ready_before_task,
         )
         self.sessions = Sessions(())
-        self.queue = Queue((), counters)
+        self.queue = Queue(counters, {})
         self.kv = KvStore((), self.queue)
         self.peers: dict[tuple[str, str], TunnelPeer] = {}
         self.disabled: set[DisabledKey] = set()
@@ -295,20 +288,9 @@ class PendingRestore:
         for record in part.records():
             if isinstance(record, KeyValue):
                 self._add_key_value(record)
-            elif isinstance(record, SpentKey):
-                self._consistency.check_spent_key(record)
-                self.queue.spent.store(record)
-            elif isinstance(record, SuccessBlock):
-                self.queue.successes.store(record)
-            elif isinstance(record, RedoneTask):
-                self.queue.failed.load(record)
-            elif isinstance(record, DeadTaskFate):
-                self._consistency.check_fate(record)
-                self.queue.set_fate(record)
-            elif isinstance(record, HostOrder | TaskPlace):
-                self.queue.order.load(record)
-            elif isinstance(record, Detached):
-                self.queue.detached.load(record, self.queue.table.get(record.number))
+            elif isinstance(record, AboutTasks):
+                self._consistency.check_next(record)
+                self.queue.load(record)
             else:
                 check_unique(record, self._keys[part.kind])
                 self._others.append(record)

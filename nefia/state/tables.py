@@ -169,6 +169,11 @@ class Table[K: Hashable, R: attrs.AttrsInstance | Struct](DigestedTable[K, R]):
             self.digest()
         return record
 
+    def snapshot(self) -> Iterator[R]:
+        """Return the current records by their keys. Later changes do not affect the iterator."""
+        records: Any = self.records
+        return map(records.__getitem__, sorted(records))
+
 
 class KeyedTable[T: TunnelRecord](Table[Any, T]):
     """A table of the records of the class `kind`, by the key that it declares."""

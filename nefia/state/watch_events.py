@@ -65,3 +65,10 @@ def session_event(old: Session | None, new: Session | None, now: int) -> WatchEv
     else:
         change = "updated"
     return WatchEvent(change, session)
+
+
+def is_unseen(old: Task, new: Task) -> bool:
+    """Tell whether a change is no event: a result is cut, or the state makes a note in a task."""
+    if old.state is not new.state:
+        return False
+    return old.state is TaskState.DONE or new.has_used_reserve > old.has_used_reserve

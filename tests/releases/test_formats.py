@@ -31,6 +31,7 @@ RELEASED_FORMATS = {
     "slot": 9,
     **dict.fromkeys(("task_retention", "spent_key", "trial", "schedule", "calendar"), 11),
     "detached": 11,
+    **{name: 12 for name, kind in records.KINDS.items() if kind.stored.level == 13},
     **dict.fromkeys(("success_block", "redone_task", "host_order", "task_place"), 11),
 }
 

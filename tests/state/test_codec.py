@@ -183,6 +183,8 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.PutValueInSlot("a/b", "1042", 7, 3, "5e", 2),
     c.DeleteValueInSlot("a/b", 7, 3, "5e", 2),
     c.PushInSlot((TASK,), "5e", 2),
+    c.PushByTask((TASK,), "7", 9),
+    c.PushByTaskInSlot((TASK,), "5e", 2, "7", 9),
     c.AckWithSubstitute("t-1", 7, b'"{4}"', "no JSON"),
     c.SetRetention(86_400_000, 300_000, is_upper_bound=True),
     c.ClaimInSlot("w", "q", "h", 1000, 8, True, True, 3, "d", True, "5e", 2),

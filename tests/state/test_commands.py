@@ -40,6 +40,8 @@ GOOD: list[Command] = [
     commands.DeleteValueInSlot("a/b", 7, 3, "5e", 2),
     commands.AckWithSubstitute("1", 1, b"null", "no JSON"),
     commands.PushInSlot((commands.NewTask(b"1"),), "5e", 1),
+    commands.PushByTask((commands.NewTask(b"1"),), "7", 9),
+    commands.PushByTaskInSlot((commands.NewTask(b"1"),), "5e", 1, "7", 9),
     commands.ClaimInSlot("w", "", "", 1000, 8, delivery="d", slot="5e", counter=1),
     commands.ClaimInOrder("w", "q", "", 1000, 8, delivery="d", slot="5e", counter=1),
     commands.PostponeTask("1", 1, "busy", 1000),

@@ -335,6 +335,8 @@ STRANGE: list[Command] = [
     commands.DeleteValueInSlot(NO_TEXT, slot=NO_TEXT, counter=-HUGE),
     commands.AckWithSubstitute(NO_TEXT, HUGE, b"", NO_TEXT),
     commands.PushInSlot((NewTask(b"1", key=NO_TEXT),), NO_TEXT, HUGE),
+    commands.PushByTask((NewTask(b"1"),), NO_TEXT, HUGE),
+    commands.PushByTaskInSlot((NewTask(b"1"),), NO_TEXT, HUGE, NO_TEXT, HUGE),
     commands.ClaimInSlot("", NO_TEXT, NO_TEXT, 0, -1, slot=NO_TEXT, counter=HUGE),
     commands.ClaimInOrder("", NO_TEXT, NO_TEXT, 0, -1, slot=NO_TEXT, counter=HUGE),
     commands.PostponeTask(NO_TEXT, HUGE, NO_TEXT, -HUGE),

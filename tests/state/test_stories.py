@@ -14,6 +14,7 @@ from attrs import define, evolve, field
 from nefia.state import deduplication, sessions, tables
 from nefia.state.codec import RECORDS
 from nefia.state.commands import Change
+from nefia.state.levels import trimmed
 from nefia.state.machine import Machine
 from nefia.state.queue import tasks as queue
 from nefia.state.records import Counters, Outcome, Record, TaskState
@@ -33,7 +34,7 @@ _encode = msgspec.msgpack.Encoder().encode
 def recorded(seed: int) -> str:
     """Return a line with the seed, the digest, and a hash of all outcomes and the snapshot."""
     _, outcomes, machine = told(seed, CHANGES)
-    parts = [_encode(outcome) for outcome in outcomes]
+    parts = [_encode(trimmed(outcome)) for outcome in outcomes]
     parts += [RECORDS.encode(record) for _, record in machine.snapshot_records()]
     return f"{seed} {machine.digest()} {blake2b(b''.join(parts), digest_size=16).hexdigest()}"
 

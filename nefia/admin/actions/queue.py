@@ -47,6 +47,8 @@ from nefia.state.commands import (
     FailWithLongError,
     NewTask,
     PostponeTask,
+    PushByTask,
+    PushByTaskInSlot,
     PushInSlot,
     PushPeriod,
     PushTasks,
@@ -195,7 +197,13 @@ class QueueActions:
             tasks: tuple[NewTask, ...] = (_new_task(push),)
         else:
             tasks = tuple(map(_new_task, push.tasks))
-        if push.slot and self._node.replica.feature_level >= PushInSlot.level:
+        level = self._node.replica.feature_level
+        if push.by_task and push.period is None and level >= PushByTask.level:
+            if push.slot:
+                lease = push.by_task, push.by_token
+                return PushByTaskInSlot(tasks, push.slot, push.slot_counter, *lease)
+            return PushByTask(tasks, push.by_task, push.by_token)
+        if push.slot and level >= PushInSlot.level:
             return PushInSlot(tasks, push.slot, push.slot_counter)
         if (period := push.period) is None:
             return PushTasks(tasks)

@@ -7,6 +7,7 @@ push often, so what only an option needs is imported late.
 import json
 import math
 import time
+from contextlib import suppress
 from datetime import datetime
 from hashlib import blake2b
 from typing import Any, TypeAlias, get_args
@@ -18,7 +19,7 @@ from msgspec.structs import replace
 
 from nefia.api import queue as api
 from nefia.api.values import Duration, Json
-from nefia.base.errors import Conflict
+from nefia.base.errors import Conflict, InvalidArgument, Overloaded
 from nefia.cli.completion import queue_names
 from nefia.cli.field_options import field_option
 from nefia.cli.framework import NefiaCommand, Setup, given, pass_setup
@@ -34,6 +35,7 @@ from nefia.cli.queue.periods import (
     summer_hour,
 )
 from nefia.client.admin_client import Answer
+from nefia.client.running_task import as_push_of_task
 lazy from nefia.cli.queue.outcomes import show_outcome, show_outcomes
 lazy from nefia.cli.retries import through_failover
 
@@ -296,6 +298,16 @@ def _lost_to_summer_time(task: api.Task) -> Conflict:
 
 
 def _send(setup: Setup, request: Push, is_retried: bool, request_id: str = "") -> Answer[Any]:
+    try:
+        return _ask(setup, request, is_retried, request_id)
+    except Overloaded:
+        if of_task := as_push_of_task(request):
+            with suppress(InvalidArgument):  # A daemon of 0.11.0 has no reserve for a task.
+                return _ask(setup, of_task, is_retried, request_id)
+        raise
+
+
+def _ask(setup: Setup, request: Push, is_retried: bool, request_id: str) -> Answer[Any]:
     if not is_retried:
         return setup.answer(request)
 

@@ -143,6 +143,12 @@ class RestorePart(Command, frozen=True, tag=16):
         for period in self.periods:
             period.check()
 
+    @property
+    def needed_level(self) -> int:
+        """A task may have fields that an older member cannot decode."""
+        _, tasks = self.records()
+        return max([super().needed_level, *(task.level_of_values() for task in tasks)])
+
     def records(self) -> tuple[list[Session], list[Task]]:
         """Decode the sessions and tasks. Raises InvalidArgument."""
         try:

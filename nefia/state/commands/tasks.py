@@ -96,7 +96,39 @@ class PushInSlot(PushTasks, frozen=True, tag=107):
         slot(self.slot, self.counter)
 
 
-PLAIN_PUSHES = frozenset({PushTasks, PushInSlot})
+class PushByTask(PushTasks, frozen=True, tag=57):
+    """The push of a running task, which may use a reserve of a full state (`queue.reserves`)."""
+
+    level = 13
+
+    by_task: str
+    by_token: int
+
+    def check(self) -> None:
+        super().check()
+        _check_lease(self.by_task, self.by_token)
+
+
+class PushByTaskInSlot(PushInSlot, frozen=True, tag=58):
+    """`PushByTask` with a slot."""
+
+    level = 13
+
+    by_task: str = ""
+    by_token: int = 0
+
+    def check(self) -> None:
+        super().check()
+        _check_lease(self.by_task, self.by_token)
+
+
+def _check_lease(by_task: str, by_token: int) -> None:
+    task_id(by_task)
+    between("by_token", by_token, 1, limits.MAX_COUNTED)
+
+
+ByTask: TypeAlias = PushByTask | PushByTaskInSlot
+PLAIN_PUSHES = frozenset({PushTasks, PushInSlot, PushByTask, PushByTaskInSlot})
 """The pushes that are neither the run of a schedule nor an event."""
 
 
@@ -379,7 +411,10 @@ class FailTask(Command, frozen=True, tag=9):
 
 
 class FailWithLongError(FailTask, frozen=True, tag=242):
-    """Like `AckWithLongResult`, for an error."""
+    """A failure whose error is shortened if it would take the room that other tasks need to finish.
+
+    Below feature level 13 it is refused instead.
+    """
 
     level = 7
 

@@ -23,7 +23,7 @@ from sortedcontainers import SortedList
 from nefia.api.queue import DROPPED, schedule_in
 from nefia.state import footprint
 from nefia.state.commands import OWN_QUEUE_PREFIX
-from nefia.state.limits import RESULT_MEMORY_MS
+from nefia.state.limits import RESULT_MEMORY_MS, SHORT_TEXT_BYTES
 from nefia.state.queue.dead import exit_code_of
 from nefia.state.queue.index import NUMBER_BITS, Timer, timer_ms, timer_number
 from nefia.state.records import DEAD, DONE, RedoneTask, Task
@@ -35,6 +35,7 @@ LONG_RESULT_BYTES = 1536
 """A longer result can be cut. A task with a shorter one counts less than it did while it waited.
 A cut result is shorter, even if each character is escaped."""
 CUT = "Its result was long, and only the exit code is still kept."
+SHORTENED = " [shortened, since the state was full] "
 
 _DROPPED_RESULT = f'"{DROPPED}"'.encode()
 
@@ -67,6 +68,17 @@ def cut(task: Task) -> Task:
     result.omitted_bytes += len(result.output[:-KEPT_CHARACTERS].encode())
     result.output = result.output[-KEPT_CHARACTERS:]
     return replace(task, result=msgspec.json.encode(result))
+
+
+def shortened(error: str) -> str:
+    """Return the beginning and the end of an error for which the state has no room."""
+    if footprint.of_text(error) <= SHORT_TEXT_BYTES:
+        return error
+    text = error.encode("ascii", errors="backslashreplace").decode()  # ASCII counts the least.
+    if len(text) <= SHORT_TEXT_BYTES:
+        return text
+    half = (SHORT_TEXT_BYTES - len(SHORTENED)) // 2
+    return text[:half] + SHORTENED + text[-half:]
 
 
 def _is_followed(task: Task) -> bool:

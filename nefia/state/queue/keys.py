@@ -126,6 +126,9 @@ class SpentKeys:
         keys_bytes = footprint.SPENT_KEY_BYTES * len(self.table.records)
         return keys_bytes + footprint.SPENT_QUEUE_BYTES * len(self.by_queue)
 
+    def bytes_of(self, queue: str) -> int:
+        return footprint.SPENT_KEY_BYTES * self.by_queue[queue]
+
     def find(self, queue: str, key: str, now: int) -> SpentKey | None:
         if queue not in self.by_queue:
             return None

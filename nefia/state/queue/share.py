@@ -114,8 +114,8 @@ def is_used_up(queue: Queue, now: int) -> bool:
 def largest_queue(queue: Queue) -> str:
     """Return the name of the queue whose finished tasks and keys take the most, or ""."""
     sizes = Counter(queue.finished.bytes_by_queue())
-    for name, keys in queue.spent.by_queue.items():
-        sizes[name] += keys * footprint.SPENT_KEY_BYTES
+    for name in queue.spent.by_queue:
+        sizes[name] += queue.spent.bytes_of(name)
     return max(sorted(sizes), key=sizes.__getitem__, default="")
 
 

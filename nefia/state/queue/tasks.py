@@ -41,15 +41,17 @@ From feature level 11 on, a client's push is refused if its key stands for anoth
 """
 
 import math
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache, partial
 from hashlib import blake2b
 from itertools import compress, count, islice
 from sys import intern
+from typing import Any, TypeAlias
 
 from msgspec.structs import replace
 
 from nefia.api.queue import is_lease_expiry, key_of_copy, lease_expiry
+from nefia.base.feature_levels import LEVEL_OF_0_12
 from nefia.state import commands, footprint
 from nefia.state.commands import DEFAULT_QUEUE, NewTask
 from nefia.state.limits import (
@@ -68,7 +70,7 @@ from nefia.state.migrations import entries_format3
 from nefia.state.queue import keys
 from nefia.state.queue.dead import DeadTasks, exit_code_of
 from nefia.state.queue.detached import ABANDONED, AWAITS_STOP, WORKER_VANISHED, DetachedTasks
-from nefia.state.queue.failed import FailedTasks, cut, has_failed
+from nefia.state.queue.failed import FailedTasks, cut, has_failed, shortened
 from nefia.state.queue.finished import FinishedTasks
 from nefia.state.queue.index import (
     ANY,
@@ -94,25 +96,34 @@ from nefia.state.records import (
     LEASED,
     PENDING,
     RECORD_OVERHEAD_BYTES,
+    AboutTasks,
     Counters,
     DeadTaskFate,
     DeadTaskKeeping,
+    Detached,
+    HostOrder,
     Outcome,
     OvertakenOutcome,
     Period,
     PushedOutcome,
+    QueueLevel,
+    QueueSetting,
     QueueStats,
+    Record,
+    RedoneTask,
     Refusal,
     SpentKey,
     StoppingOutcome,
+    SuccessBlock,
     SweepOutcome,
     Task,
+    TaskPlace,
     TaskRetention,
     TasksOutcome,
     TaskState,
     TimeOutcome,
 )
-from nefia.state.tables import BLOCK_SIZE, NumberedTable, page_of
+from nefia.state.tables import BLOCK_SIZE, NumberedTable, SortedTable, Table, hash_sum, page_of
 from nefia.state.validation import task_number
 
 BACKOFF_MS = (10_000, 300_000, 600_000)
@@ -130,6 +141,8 @@ CUT_EFFORT = 4
 """Cutting a result takes as long as removing its task so many times."""
 KEPT_SHARE_DIVISOR = 8
 """The dead tasks that outlast their retention take at most this part of the state's limit."""
+
+SideTable: TypeAlias = Table[Any, Any] | SortedTable[Any]
 
 _UNFINISHED = (LEASED, PENDING)
 _NAMED_TASKS_TOO_LARGE = Refusal(
@@ -246,19 +259,19 @@ def _finished(task: Task, state: TaskState, now: int, result: bytes, error: str)
 class Queue:
     """All tasks and their index. `now` is always the time of the state.
 
-    `table`, `keeping` and `retention` are replicated, and so are the values that `Counters` holds.
-    The rest is derived, except where the parts say otherwise.
+    `settings` and `records` are replicated, and so are the values that `Counters` holds. The rest
+    is derived.
     """
 
-    def __init__(
-        self, tasks: Sequence[Task], counters: Counters, periods: Sequence[Period] = ()
-    ) -> None:
+    def __init__(self, counters: Counters, of: Mapping[type[Record], Sequence[Any]]) -> None:
+        """`of` has the records of a snapshot, by class."""
+        tasks = of.get(Task, ())
         self.table: NumberedTable[Task] = NumberedTable((task.number, task) for task in tasks)
         self.last_task = counters.last_task
         self.last_token = counters.last_token
         self.retention_ms = counters.task_retention_ms
         ready_before = (counters.ready_before_ms, counters.ready_before_task)
-        self.index = TaskIndex(tasks, ready_before, periods)
+        self.index = TaskIndex(tasks, ready_before, of.get(Period, ()))
         self.order = HostOrders(self.table, self.index)
         self.order.add(tasks)
         self.detached = DetachedTasks()
@@ -269,11 +282,15 @@ class Queue:
         self.finished.load(tasks)
         self.spent = keys.SpentKeys()
         self.successes = Successes()
-        self.retention: TaskRetention | None = None
+        self.passing_bytes = sum(map(footprint.of_passing, tasks))
+        """What the leased tasks count, and the errors of those that wait (`reserves`)."""
+        self.level: QueueLevel | None = next(iter(of.get(QueueLevel, ())), None)
+        """None below feature level 13."""
+        self.retention: TaskRetention | None = next(iter(of.get(TaskRetention, ())), None)
         """None below feature level 12, where finished tasks have no share of the limit."""
         self.changes = 0
         """Counts the changes of tasks, until `Machine.take_work`."""
-        self.keeping: DeadTaskKeeping | None = None
+        self.keeping: DeadTaskKeeping | None = next(iter(of.get(DeadTaskKeeping, ())), None)
         """None below feature level 11, where the retention removes dead tasks too."""
         self.limit_bytes = MAX_TASKS_BYTES
         """The state's limit, if it has one."""
@@ -289,6 +306,57 @@ class Queue:
         """Tells whether the stored answer to a request holds the payload of this task."""
         self.reserved: Callable[[], Collection[str]] = lambda: ()
         """Returns the queues of the services that have a schedule (`state.cluster.schedules`)."""
+        for kind, (_, load) in self._side_tables().items():
+            for record in of.get(kind, ()):
+                load(record)
+
+    # The replicated records.
+
+    def _side_tables(self) -> dict[type[Record], tuple[SideTable, Callable[[Any], None]]]:
+        """Return the table of each class of `AboutTasks`, and the function that loads a record."""
+        return {
+            DeadTaskFate: (self.dead.fates, self.set_fate),
+            HostOrder: (self.order.hosts, self.order.load),
+            TaskPlace: (self.order.places, self.order.load),
+            Detached: (self.detached.table, self._load_detached),
+            RedoneTask: (self.failed.redone, self.failed.load),
+            SuccessBlock: (self.successes.blocks, self.successes.store),
+            SpentKey: (self.spent.table, self.spent.store),
+        }
+
+    def _load_detached(self, record: Detached) -> None:
+        self.detached.load(record, self.table.get(record.number))
+
+    def load(self, record: AboutTasks) -> None:
+        """Add a restored record, after the tasks."""
+        _, load = self._side_tables()[type(record)]
+        load(record)
+
+    @property
+    def settings(self) -> list[QueueSetting]:
+        return [each for each in (self.keeping, self.retention, self.level) if each is not None]
+
+    def digest(self) -> int:
+        tables = [self.table, self.index.periods, *(it for it, _ in self._side_tables().values())]
+        return sum(it.digest() for it in tables) + sum(hash_sum([it]) for it in self.settings)
+
+    def records(self) -> dict[type[Record], Iterable[Record]]:
+        """Return all records but the `settings`, by class. Later changes do not affect them."""
+        side_tables = {kind: table.snapshot() for kind, (table, _) in self._side_tables().items()}
+        return {Period: self.index.periods.snapshot(), Task: self.table.snapshot(), **side_tables}
+
+    def take_over_from(self, old: Queue) -> None:
+        """Complete a restored queue with what a restore keeps of the queue that it replaces."""
+        self.index.finish_insert()
+        self.last_task = max(self.last_task, old.last_task)
+        self.last_token = max(self.last_token, old.last_token)
+        self.retention_ms = old.retention_ms
+        self.keeping = old.keeping
+        self.retention = old.retention
+        self.level = old.level
+        if old.retention is not None and not self.order.hosts.records:
+            self.order.begin()  # The tasks may be from below feature level 12.
+        self.table.observe = old.table.observe
 
     def insert(self, tasks: Sequence[Task], periods: Sequence[Period] = ()) -> None:
         """Add restored tasks whose numbers are not in use."""
@@ -301,6 +369,7 @@ class Queue:
         self.order.add(tasks)
         self._add_failed(tasks)
         self.finished.load(tasks)
+        self.passing_bytes += sum(map(footprint.of_passing, tasks))
 
     def _add_failed(self, tasks: Sequence[Task]) -> None:
         for task in tasks:
@@ -327,6 +396,9 @@ class Queue:
         if self.retention is None:
             self.retention = TaskRetention(is_upper_bound=not self.table)
             self.order.begin()
+
+    def begin_level_13(self) -> None:
+        self.level = QueueLevel(LEVEL_OF_0_12)
 
     def end_entry(self) -> None:
         self.flush()
@@ -372,6 +444,10 @@ class Queue:
         index = self.index
         finished = len(index.finished[False]) + len(index.finished[True]) + len(index.kept)
         return len(self.table) - finished
+
+    def bytes_of(self, queue: str) -> int:
+        """Return roughly what one queue's tasks and keys count. Call `flush` first."""
+        return self.index.queue_bytes.get(queue, 0) + self.spent.bytes_of(queue)
 
     def growth_bytes(self, tasks: Sequence[NewTask], now: int) -> int:
         """Return the most that a push of these tasks adds to `footprint_bytes`."""
@@ -419,6 +495,13 @@ class Queue:
                 return refusal
         pushed, changed = zip(*[self._push_one(new, now) for new in tasks], strict=True)
         return TasksOutcome(pushed, changed)
+
+    def push_by_task(self, command: commands.ByTask, now: int) -> Outcome:
+        outcome = self.push(command, now)
+        pusher = self.leased(command.by_task, command.by_token, now)
+        if isinstance(outcome, TasksOutcome) and isinstance(pusher, Task):
+            self.table.put(pusher.number, replace(pusher, has_used_reserve=True), pusher)
+        return outcome
 
     def repeat_push(self, push: commands.PushTasks, first: PushedOutcome, then_ms: int) -> Outcome:
         """Return the answer to a push that was applied at `then_ms`, and is asked for again."""
@@ -570,6 +653,7 @@ class Queue:
                 lease_expires_ms=now + command.lease_ms,
                 error=lease_expiry(task.worker) if is_uncollectable else task.error,
                 updated_ms=now,
+                has_used_reserve=False,
             )
             claimed_bytes += task.size_bytes if self.format3 else leased.answer_bytes
             if claimed and claimed_bytes > MAX_ANSWER_BYTES:
@@ -705,12 +789,15 @@ class Queue:
         done = replace(_finished(task, DONE, now, command.result, error=""), payload=b"null")
         return self._change(task, done)
 
-    def fail(self, command: commands.FailTask, now: int) -> Outcome:
+    def fail(self, command: commands.FailTask, now: int, has_room: bool = True) -> Outcome:
+        """`has_room` says that the state has room for the whole error."""
         task = self.leased(command.id, command.token, now)
         if isinstance(task, Refusal):
             return task
-        if self._has_grown_too_much and command.error:
+        if self._has_grown_too_much and command.error and self.level is None:
             return _NO_ROOM_FOR_TEXT
+        if self._has_grown_too_much or not has_room:
+            command = replace(command, error=shortened(command.error))
         attempt = task.attempt
         if isinstance(command, commands.PostponeTask):
             attempt -= 1
@@ -1110,6 +1197,8 @@ class Queue:
             if self.retention is not None:
                 self.failed.note_going(task)
             self.failed.remove(task)
+            if task.error:
+                self.passing_bytes -= footprint.of_passing(task)
             self.table.remove(task.number)
             if task.host:
                 self.order.remove(task)
@@ -1123,6 +1212,7 @@ class Queue:
 
     def _replace(self, old: Task, new: Task) -> None:
         self.changes += 1
+        self.passing_bytes += footprint.of_passing(new) - footprint.of_passing(old)
         if old.state not in _UNFINISHED:
             self.finished.remove(old)
             self.failed.remove(old)

@@ -1,13 +1,15 @@
 """The records of SSH sessions and of the task queue."""
 
 from enum import StrEnum
-from typing import TypeAlias
+from typing import Annotated, TypeAlias
 
 from attrs import frozen
 from msgspec.structs import force_setattr
 
 from nefia.base.errors import InvalidArgument
+from nefia.base.feature_levels import LEVEL_OF_0_12
 from nefia.state import limits, validation
+from nefia.state.levels import Since
 from nefia.state.records.record import (
     MAX_JSON_BYTES_PER_CHARACTER,
     RECORD_OVERHEAD_BYTES,
@@ -124,6 +126,12 @@ class Task(Value, Record, frozen=True):
     updated_ms: int
     finished_ms: int
     """The time at which the task became done, dead or cancelled."""
+    has_used_reserve: Annotated[bool, Since(13)] = False
+    """True if the newest attempt has made its one push into a full state (`queue.reserves`)."""
+
+    def level_of_values(self) -> int:
+        """This is quicker than the general way, and each task of a snapshot is asked."""
+        return LEVEL_OF_0_12 if self.has_used_reserve else 0
 
     def check(self) -> None:
         validation.task_options(self.queue, self.host, self.priority, 0, self.max_attempts)
@@ -248,6 +256,17 @@ class TaskRetention(Value, Record, frozen=True):
 
     def check(self) -> None:
         pass
+
+
+class QueueLevel(Value, Record, frozen=True):
+    """The feature level by whose rules the queue works. A state has it from level 13 on."""
+
+    stored = Stored("queue_level", type_byte=109, level=13, key=(), restore=Restore.KEEP)
+
+    level: int
+
+    def check(self) -> None:
+        between("level", self.level, LEVEL_OF_0_12, LEVEL_OF_0_12)
 
 
 class SpentKey(Value, Record, frozen=True, order=True):
@@ -375,6 +394,8 @@ AboutTasks: TypeAlias = (
     SpentKey | SuccessBlock | RedoneTask | DeadTaskFate | HostOrder | TaskPlace | Detached
 )
 """The records of the queue that a restore carries after the tasks."""
+QueueSetting: TypeAlias = DeadTaskKeeping | TaskRetention | QueueLevel
+"""The records of the queue that a restore keeps."""
 
 
 @frozen

@@ -24,7 +24,7 @@ from nefia.state.codec import MAX_PLAIN_BYTES, RECORDS, Codec, Malformed
 from nefia.state.levels import has_grown
 from nefia.state.records import KINDS, Record
 
-FORMATS = {1: 1, 2: 1, 3: 2, 4: 3, 5: 4, 6: 5, 7: 6, 8: 7, 9: 8, 10: 9, 11: 10, 12: 11}
+FORMATS = {1: 1, 2: 1, 3: 2, 4: 3, 5: 4, 6: 5, 7: 6, 8: 7, 9: 8, 10: 9, 11: 10, 12: 11, 13: 12}
 """The format that holds the records and values of each feature level. A snapshot is written in the
 oldest possible format, so that the previous release can read it. That release refuses a later
 format as newer, whereas it would take an unknown record for corruption."""
