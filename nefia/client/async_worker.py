@@ -6,6 +6,7 @@ and a cancellation never lands between a claim and its answer.
 """
 
 import inspect
+import math
 import os
 import threading
 from collections import deque
@@ -16,12 +17,14 @@ from typing import Any, Literal
 
 from nefia.api.queue import Task
 from nefia.base.errors import InvalidArgument
+from nefia.client.async_attempt import AsyncAttempt
 from nefia.client.async_client import AsyncClient
 from nefia.client.concurrent_courier import ConcurrentCourier, ConcurrentTasks
 from nefia.client.held_tasks import Held, Lease
 from nefia.client.overrun import Overrun, overrun_of
-from nefia.client.reports import AttemptFailed, Outcome
+from nefia.client.reports import AttemptFailed, AttemptPostponed, Outcome
 from nefia.client.running_loop import running_loop
+from nefia.client.running_task import RUNNING
 from nefia.client.termination import sigterm_deferred_for_all
 from nefia.client.typed_client import Client
 from nefia.client.worker import (
@@ -37,6 +40,9 @@ from nefia.client.worker import (
 MAX_CONCURRENCY = 10_000
 LAST_REPORTS_SECONDS = 5.0
 """How long a cancelled worker waits for its last reports. Its thread tries on after that."""
+POSTPONE_SECONDS = 1.0
+"""How long a task is returned for, while its earlier attempt goes on in this worker."""
+STILL_RUNS = "its earlier attempt has not ended yet"
 
 
 class AsyncWorker(BaseWorker):
@@ -45,6 +51,10 @@ class AsyncWorker(BaseWorker):
     The other arguments are those of `Worker`, and so is what becomes of results and exceptions.
 
     After `time_limit` seconds `do` is cancelled, and its attempt has failed. The other tasks go on.
+    `do` is also cancelled when its task is cancelled, or has gone to another worker.
+
+    An attempt lasts until its calls of `asyncio.to_thread` and of the default executor have
+    returned. This worker begins no other attempt of the task meanwhile.
     """
 
     def __init__(
@@ -73,6 +83,8 @@ class AsyncWorker(BaseWorker):
         self._client = client
         self._do = do
         self._concurrency = concurrency
+        self._attempts: dict[str, AsyncAttempt] = {}
+        """By task id. The threads of an attempt can outlast a `run` that is cancelled."""
 
     async def run(self) -> None:
         """Work until `stop` is called and the running tasks have ended, as `Worker.run` does.
@@ -80,8 +92,13 @@ class AsyncWorker(BaseWorker):
         If this is cancelled, so are the running tasks. They are ready again at once, and have lost
         an attempt. The results of the finished tasks are still reported.
         """
-        await running_loop().raise_if_cancelled()
-        with sigterm_deferred_for_all(self.stop), overrun_of(self._time_limit) as overrun:
+        loop = running_loop()
+        await loop.raise_if_cancelled()
+        with (
+            sigterm_deferred_for_all(self.stop),
+            overrun_of(self._time_limit) as overrun,
+            loop.counting_thread_calls(),
+        ):
             await _Run(self, overrun).work()
 
 
@@ -95,7 +112,9 @@ class _Run:
         self._pid = os.getpid()
         client = Client(worker._client.socket, timeout=worker._client.timeout)
         tasks = ConcurrentTasks(worker._lease_seconds, worker._time_limit, worker._concurrency)
-        self._courier = ConcurrentCourier(client, worker._claim(), tasks, self._is_stopping)
+        self._courier = ConcurrentCourier(
+            client, worker._claim(), tasks, self._is_stopping, self._on_taken
+        )
         self._claimed: deque[Held | None] = deque()
         """What the thread hands to the event loop. None follows the last task."""
         self._arrival = self._loop.event()
@@ -149,6 +168,12 @@ class _Run:
         if not held.lease.held:  # The loop was blocked for long. Another worker may have the task.
             self._courier.finish(held, Outcome.returned(task))
             return
+        earlier = self._worker._attempts.get(task.id)
+        if earlier is not None and earlier.is_going_on:
+            earlier.cancel()
+            postponed = AttemptPostponed(STILL_RUNS, POSTPONE_SECONDS)
+            self._courier.finish(held, Outcome.failed(task, postponed))
+            return
         try:
             result = await self._call_within_limit(held)
             if os.getpid() != self._pid:
@@ -171,17 +196,29 @@ class _Run:
                 self._courier.finish(held, Outcome.done(task, result))
 
     async def _call_within_limit(self, held: Held) -> object:
-        time_limit = self._worker._time_limit
-        if time_limit is None:
-            return await self._call(held)
-        with self._overrun.watching(held.task.id) if self._overrun else nullcontext():
-            return await self._loop.within(time_limit, self._call(held))
+        task_id = held.task.id
+        attempt = self._worker._attempts[task_id] = AsyncAttempt(held, self._loop)
+        try:
+            with self._overrun.watching(task_id) if self._overrun else nullcontext():
+                return await attempt.run(self._call(held), self._worker._time_limit or math.inf)
+        finally:
+            if not attempt.is_going_on and self._worker._attempts.get(task_id) is attempt:
+                del self._worker._attempts[task_id]
+
+    def _cancel(self, held: Held) -> None:
+        attempt = self._worker._attempts.get(held.task.id)
+        if attempt is not None and attempt.held is held:
+            attempt.cancel()
 
     async def _call(self, held: Held) -> object:
-        work: object = self._worker._do(held.task, held.lease)
-        return await work if inspect.isawaitable(work) else work
+        with RUNNING.set((held.task.id, held.task.token)):
+            work: object = self._worker._do(held.task, held.lease)
+            return await work if inspect.isawaitable(work) else work
 
-    # The thread that claims.
+    # The courier's threads.
+
+    def _on_taken(self, held: Held) -> None:
+        self._loop.call_from_thread(partial(self._cancel, held))
 
     def _carry(self) -> None:
         try:

@@ -4,10 +4,12 @@ import asyncio
 import math
 import socket
 from collections.abc import AsyncIterator, Callable, Coroutine, Hashable
-from contextlib import asynccontextmanager, suppress
+from concurrent.futures import Future
+from contextlib import AbstractContextManager, asynccontextmanager, suppress
 from typing import Any
 
-from nefia.client.event_loops import Event, Job
+from nefia.client import thread_calls
+from nefia.client.event_loops import Event, Job, OnBegin
 
 _alone: set[object] = set()
 """The tasks of `start_alone`, since asyncio refers to a task only weakly."""
@@ -31,9 +33,23 @@ class AsyncioLoop:
         task = asyncio.current_task()
         return task is not None and task.cancelling() > 0
 
-    async def within[R](self, seconds: float, work: Coroutine[Any, Any, R]) -> R:
-        async with asyncio.timeout(None if seconds == math.inf else seconds):
+    async def within[R](
+        self, seconds: float, work: Coroutine[Any, Any, R], begin: OnBegin | None = None
+    ) -> R:
+        def end_now() -> None:
+            if not limit.expired():
+                limit.reschedule(self._loop.time())
+
+        async with asyncio.timeout(None if seconds == math.inf else seconds) as limit:
+            if begin:
+                begin(end_now)
             return await work
+
+    def counting_thread_calls(self) -> AbstractContextManager[None]:
+        return thread_calls.counting_calls(self._loop)
+
+    def noting_thread_calls(self, calls: set[Future[None]]) -> AbstractContextManager[object]:
+        return thread_calls.CALLS.set(calls)
 
     async def wait_despite_cancel(self, event: Event, seconds: float) -> None:
         deadline = self._loop.time() + seconds

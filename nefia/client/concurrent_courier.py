@@ -12,9 +12,10 @@ from contextlib import contextmanager
 
 from nefia.api.queue import QueueExchange, Task
 from nefia.api.values import MAX_CLAIM_TASKS
+from nefia.base.errors import Conflict, LeaseLost, NefiaError, NotFound
 from nefia.client.admin_client import ABANDON_SECONDS
 from nefia.client.courier import Courier
-from nefia.client.held_tasks import REPORT_SECONDS, Held, HeldTasks, Phase, boot_time
+from nefia.client.held_tasks import EXTEND_SHARE, REPORT_SECONDS, Held, HeldTasks, Phase, boot_time
 from nefia.client.kept_connections import MAX_IDLE
 from nefia.client.reports import Outcome
 from nefia.client.typed_client import Client
@@ -50,6 +51,11 @@ class ConcurrentTasks(HeldTasks):
         super().finish(held, outcome, now)
         self._busy.remove(held)
 
+    def ask_again(self, held: Held, now: float) -> None:
+        """Go on with the extensions of a lease that has run out, to hear of the next claim."""
+        if held.phase is Phase.RUNNING:
+            held.extend_at = now + EXTEND_SHARE * self._lease_seconds
+
     def hasten_reports(self, due: float) -> None:
         for held in self._all:
             if held.phase is Phase.FINISHED:
@@ -63,7 +69,10 @@ class ConcurrentTasks(HeldTasks):
 
 
 class ConcurrentCourier(Courier):
-    """One thread calls `claim`, `begin` and `drain`. The event loop calls only `finish`."""
+    """One thread calls `claim`, `begin` and `drain`. The event loop calls only `finish`.
+
+    `on_taken` is called, in any thread, with a task that is cancelled or has another attempt.
+    """
 
     _tasks: ConcurrentTasks
     _extensions_at_once = MAX_IDLE
@@ -74,8 +83,10 @@ class ConcurrentCourier(Courier):
         wanted: QueueExchange,
         tasks: ConcurrentTasks,
         is_stopping: Callable[[], bool],
+        on_taken: Callable[[Held], None],
     ) -> None:
         super().__init__(client, wanted, tasks, is_stopping)
+        self._on_taken = on_taken
         self._room = threading.Condition(self._lock)
         self._report_seconds = RIDE_SECONDS
 
@@ -103,6 +114,16 @@ class ConcurrentCourier(Courier):
             await_tasks()
         with self._lock:
             self._tasks.return_unstarted(boot_time())
+
+    def _lose(self, held: Held, refusal: NefiaError) -> None:
+        """A task whose lease has only run out goes on, since its late result may still count."""
+        with self._lock:
+            self._tasks.lost(held)
+            if isinstance(refusal, LeaseLost):
+                self._tasks.ask_again(held, boot_time())
+                self._wake_by(held.next_due)
+        if isinstance(refusal, Conflict | NotFound):
+            self._on_taken(held)
 
     def _report_and_wait(self) -> None:
         # `_report_all` might never end, since further tasks finish all the time.

@@ -322,12 +322,15 @@ class Courier:
             self._client.extend(held.task, self._lease_seconds)
         except _RETRYABLE:
             raise
-        except NefiaError:
-            with self._lock:
-                self._tasks.lost(held)
+        except NefiaError as refusal:
+            self._lose(held, refusal)
         else:
             with self._lock:
                 self._tasks.extended(held, asked_at)
+
+    def _lose(self, held: Held, refusal: NefiaError) -> None:
+        with self._lock:
+            self._tasks.lost(held)
 
     # The thread that keeps the leases.
 

@@ -7,10 +7,13 @@ lose that clean-up at its time limit. Here each library keeps its own rules.
 
 import socket
 from collections.abc import Callable, Coroutine, Hashable
-from contextlib import AbstractAsyncContextManager
+from concurrent.futures import Future
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any, Protocol, TypeAlias
 
 Job: TypeAlias = Callable[[], Coroutine[Any, Any, None]]
+OnBegin: TypeAlias = Callable[[Callable[[], None]], None]
+"""It is given a function that ends a time limit at once."""
 
 
 class Event(Protocol):
@@ -34,8 +37,16 @@ class EventLoop(Protocol):
     def is_cancelled(self) -> bool:
         """Tell whether the current task was cancelled."""
 
-    async def within[R](self, seconds: float, work: Coroutine[Any, Any, R]) -> R:
+    async def within[R](
+        self, seconds: float, work: Coroutine[Any, Any, R], begin: OnBegin | None = None
+    ) -> R:
         """Return the result of `work`, or cancel it after `seconds` and raise TimeoutError."""
+
+    def counting_thread_calls(self) -> AbstractContextManager[None]:
+        """`noting_thread_calls` works only within this block."""
+
+    def noting_thread_calls(self, calls: set[Future[None]]) -> AbstractContextManager[object]:
+        """Keep in `calls` what this block runs in threads, if a cancellation would not wait."""
 
     async def wait_despite_cancel(self, event: Event, seconds: float) -> None:
         """Wait for up to `seconds`. The caller must then raise what has made it clean up."""

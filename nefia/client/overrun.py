@@ -2,7 +2,7 @@
 
 A task waits on a socket that never answers. Its time limit fails the attempt, but Python cannot
 interrupt the function, so the worker never takes another task. Only a new process helps. The same
-holds for an `async def` that blocks its event loop, or outlasts its cancellation.
+holds for an `async def` that blocks its event loop, outlasts its cancellation, or leaves a thread.
 
 That is safe only where somebody starts the process again, and where it has no other job. So it is
 done only in a service that nefia knows as a worker, and only if the worker runs in the main thread.

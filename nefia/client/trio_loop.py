@@ -3,12 +3,13 @@
 import math
 import socket
 from collections.abc import AsyncIterator, Callable, Coroutine, Hashable
-from contextlib import asynccontextmanager, suppress
+from concurrent.futures import Future
+from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
 from typing import Any
 
 import trio
 
-from nefia.client.event_loops import Event, Job
+from nefia.client.event_loops import Event, Job, OnBegin
 
 
 class TrioLoop:
@@ -28,10 +29,20 @@ class TrioLoop:
     def is_cancelled(self) -> bool:
         return trio.current_effective_deadline() == -math.inf
 
-    async def within[R](self, seconds: float, work: Coroutine[Any, Any, R]) -> R:
-        with trio.move_on_after(max(seconds, 0)):
+    async def within[R](
+        self, seconds: float, work: Coroutine[Any, Any, R], begin: OnBegin | None = None
+    ) -> R:
+        with trio.move_on_after(max(seconds, 0)) as limit:
+            if begin:
+                begin(limit.cancel)
             return await work
         raise TimeoutError
+
+    def counting_thread_calls(self) -> AbstractContextManager[None]:
+        return nullcontext()
+
+    def noting_thread_calls(self, calls: set[Future[None]]) -> AbstractContextManager[object]:
+        return nullcontext()
 
     async def wait_despite_cancel(self, event: Event, seconds: float) -> None:
         with trio.move_on_after(seconds, shield=True):
