@@ -15,6 +15,7 @@ from nefia.base.errors import ServiceFailed
 from nefia.config.schema.portal import PortalConfig
 from nefia.services import portal
 from nefia.services.interface import Tenure
+from nefia.services.shares.claims import ShareClaims
 
 TENURE = Tenure("node-1", "cluster", 1, "a test")
 AS_NOBODY = """

@@ -245,6 +245,9 @@ class PersonRemove(Who, Change[PersonDetail]):
 
     action = "person_remove"
 
+    dry_run: bool = False
+    """Change nothing, but list the devices whose keys would be revoked."""
+
 
 class NewName(Who):
     name: PersonName

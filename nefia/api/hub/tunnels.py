@@ -410,6 +410,8 @@ class TunnelRemove(OnPeer):
 
     force: bool = False
     """Revoke even a key that the leader does not know."""
+    dry_run: bool = False
+    """Change nothing, but name the peer whose key would be revoked."""
 
 
 class TunnelDisable(OnPeer):

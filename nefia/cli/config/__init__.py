@@ -198,9 +198,7 @@ def push(
 
     The new version is on trial until the services that it changes have been ready for 10 s. If one
     of them fails, the leader goes back to the last good version, unless that could do harm. The
-    command waits for this, and exits with 0 only if the version serves. It exits with 9 if the
-    last good version serves again, and with 7 if an operator has stopped all services that the
-    version changes. Their start then resumes the trial.
+    command waits for the result.
     """
     config = config_to_push(setup)
     # The other servers check the files that change there, but this one has them already.

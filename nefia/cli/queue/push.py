@@ -123,9 +123,6 @@ def push(setup: Setup, /, batch: Any, wait: bool, **params: Any) -> int:
     """Add a task and print its id.
 
     PAYLOAD is JSON, or - to read it from stdin.
-
-    With --wait, the exit code is 0 if the task has succeeded, 1 if it has not, and 7 if it is still
-    unfinished after --timeout.
     """
     if (batch is None) == (params["payload"] is None):
         raise click.UsageError("Give either a PAYLOAD or a --batch of tasks.")

@@ -218,8 +218,7 @@ def reload(setup: Setup, name: str) -> None:
 def run(setup: Setup, name: str, wait: bool) -> int:
     """Run a scheduled job once, now.
 
-    It waits for a run that is going on, and the schedule goes on as before. With --wait, the exit
-    code is 0 if the run has succeeded, and 1 if it has not.
+    It waits for a run that is going on, and the schedule goes on as before.
     """
     began = time.monotonic()
     services = setup.call(ServiceList()).services

@@ -70,7 +70,7 @@ from nefia.state.commands import (
     RotateTunnelKey,
     SetKeyDisabled,
 )
-from nefia.state.records import Identity, Outcome, TunnelOutcome, unless_refused
+from nefia.state.records import Identity, Outcome, PeerState, TunnelOutcome, unless_refused
 from nefia.state.tunnels import holders, rule
 from nefia.state.tunnels.together import excerpt
 
@@ -347,11 +347,23 @@ class PeerAdmin:
             command = await self._hubs.in_thread(
                 lambda: directory.removal(request.name, force=request.force)
             )
+            if request.dry_run:
+                return await self._try_removal(tunnel, directory, command)
             known = directory.records.get(command.public_key)
             if known is not None and known.is_removed:
                 # Nothing changes, and the id may belong to an earlier peer of this name.
                 request_id = ""
             return await self._change(tunnel, directory, command, request_id, "removed")
+
+    async def _try_removal(
+        self, tunnel: Tunnel, directory: PeerDirectory, command: RemoveTunnelPeer
+    ) -> PeerResult:
+        """Return the answer to a dry run, with the peer as it still is."""
+        found = await self._hubs.in_thread(lambda: directory.find(command.public_key))
+        peer = found or KnownPeer(command.name, command.public_key, ())
+        warnings = lost_upstreams(directory.dns, peer, evolve(peer, state=PeerState.REMOVED))
+        view = self._hubs.view(tunnel, peer)
+        return PeerResult(view, changed=False, in_effect=True, warnings=warnings or UNSET)
 
     @performs(TunnelDisable)
     async def disable(self, request: TunnelDisable) -> PeerResult:

@@ -261,12 +261,25 @@ class PersonAdmin:
         if not _is_dry_run(asked):
             return await self._change(command, attempt)
         plan = await Plan.of(self._hubs, [command])
+        if command.removes_devices:
+            return await self._try_removal(plan.after.person(command.identity))
         return replace(
             await self._detail(plan.after.person(command.identity), plan.after),
             warnings=self._dropped_groups(command.identity, plan.after),
             regrouped=self._regrouped(command.identity, plan.after),
             regroupings=plan.regroupings,
         )
+
+    async def _try_removal(self, suspended: Person) -> api.PersonDetail:
+        """Return the answer to a dry run, with the devices that the person still has."""
+        warnings: list[str] = []
+        for device in self._people.devices(suspended.identity):
+            with suppress(NefiaError):  # Its tunnel may be gone.
+                _, directory = await self._hubs.find(device.service)
+                peer = directory.of_record(device)
+                removed = evolve(peer, state=PeerState.REMOVED)
+                warnings += lost_upstreams(directory.dns, peer, removed)
+        return replace(await self._detail(suspended), warnings=tuple(warnings))
 
     def _require_same_guest(self, renaming: ChangePerson) -> None:
         """Only a name identifies a guest, so a renaming can turn one guest into the next."""
@@ -449,7 +462,7 @@ def _settings(asked: api.PersonSettings) -> dict[str, Any]:
 
 
 def _is_dry_run(asked: api.Who) -> bool:
-    return isinstance(asked, api.PersonSettings) and asked.dry_run
+    return isinstance(asked, api.PersonSettings | api.PersonRemove) and asked.dry_run
 
 
 async def _within(visit: Visit, detail: api.PersonDetail) -> api.PersonDetail:
