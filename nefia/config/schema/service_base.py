@@ -118,6 +118,8 @@ class Cron(NamedTuple):
     schedule: str
     zone: str
     max_attempts: int
+    repeats_failures: bool = True
+    """If False, only a run that was interrupted is tried again."""
 
 
 @frozen(kw_only=True)
