@@ -183,10 +183,10 @@ def named_paths(config: Config) -> list[Path]:
 
 def _copied(config: Config, paths: Iterable[Path]) -> list[Path]:
     """Leave out repeated paths, this node's own files, and what a service's `files:` covers."""
-    in_file_sets = [path for service in config.services for path in service.all_files]
+    in_file_sets = {Path(path) for service in config.services for path in service.all_files}
     copied = []
     for path in dict.fromkeys(paths):
-        is_covered = any(path.is_relative_to(top) for top in in_file_sets)
+        is_covered = not in_file_sets.isdisjoint((path, *path.parents))
         if not is_covered and not is_own(config, path):
             copied.append(path)
     return copied

@@ -19,8 +19,10 @@ from nefia.base.scripts import head_of
 from nefia.base.secret_files import clean_pem
 from nefia.config import Config, PeerConfig, RaftConfig, ServiceConfig, edits, units
 from nefia.config.compared import ELF, is_compared, is_of_distribution, real_paths
+from nefia.config.files.data import DataRules
 from nefia.config.files.named import with_named_files
-from nefia.config.files.reading import digests as tree_digests
+from nefia.config.files.reading import digests_under
+from nefia.config.files.users import lineage
 from nefia.config.kinds import kind_of
 from nefia.config.queue_worker import compared_stop_timeout, launcher_of_worker
 from nefia.config.schema.keys import values_of
@@ -223,18 +225,20 @@ def file_digests(config: Config) -> dict[str, str]:
     for service in config.services:
         scripts |= script_digests(service)
     copied = {os.path.abspath(path): digest_of(_content(path)) for path in _copied_files(config)}
+    rules = DataRules.of(config.services)
     trees = {
         path: digest.hex()
         for each in (with_named_files(service, config) for service in config.services)
-        for path, digest in tree_digests(each.all_files, config.services).items()
+        for path, digest in digests_under(rules, each.all_files).items()
     }
+    tops = {lineage(tree)[0] for tree in trees}
     code = {path: it for each in config.services for path, it in _code_digests(each).items()}
     data = real_paths(place for each in config.services for place in each.declared.places)
     named = {path: it for path, it in (code | scripts).items() if is_compared(path, data)}
     digests: dict[str, str] = {}
     for path, text in (named | copied | trees).items():
         digest = FileDigest(text)
-        is_listed = any(Path(path).is_relative_to(tree) for tree in trees)
+        is_listed = not tops.isdisjoint(lineage(path))
         digest.is_pushed = is_listed or (config.path is not None and is_inside(config, Path(path)))
         digest.is_code = path in code
         digests[path] = digest
@@ -255,9 +259,11 @@ def file_digests(config: Config) -> dict[str, str]:
 def file_keys(config: Config, names: Collection[str]) -> set[str]:
     """Return the keys of `file_digests` for the files and the services with these names. Blocks."""
     keys = {*filter(os.path.isabs, names)}
-    for service in (each for each in config.services if each.name in names):
+    named = tuple(each for each in config.services if each.name in names)
+    if named:
         of_no_service = file_digests(evolve(config, services=()))
-        keys |= file_digests(evolve(config, services=(service,))).keys() - of_no_service.keys()
+        keys |= file_digests(evolve(config, services=named)).keys() - of_no_service.keys()
+    for service in named:
         keys |= {f"{path}/" for path in graph_of(config.services).files_used_by(service)}
     return keys
 
@@ -312,6 +318,8 @@ def unit_digests(service: ServiceConfig, services: Iterable[ServiceConfig]) -> d
 
 def _edit_digests(service: ServiceConfig, services: Iterable[ServiceConfig]) -> dict[str, str]:
     """Return the part of `file_digests` for the configuration of one service's units."""
+    if not service.units:
+        return {}
     left_out = real_paths(it for each in services for it in (*each.declared.places, *each.files))
     return {key: it for unit in service.units for key, it in edits.digests(unit, left_out).items()}
 

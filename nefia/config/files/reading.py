@@ -188,9 +188,12 @@ def digests(paths: Sequence[str], services: Iterable[ServiceBase]) -> dict[str, 
 
     The key is the path with a final slash, as in 0.9.0, since members compare by key.
     """
-    if not paths:
-        return {}
-    return dict(remembered(paths, _digests, tuple(paths), DataRules.of(services)))
+    return digests_under(DataRules.of(services), paths) if paths else {}
+
+
+def digests_under(rules: DataRules, paths: Sequence[str]) -> dict[str, bytes]:
+    """Return `digests`, for a caller that asks about many services under the same rules."""
+    return dict(remembered(paths, _digests, tuple(paths), rules)) if paths else {}
 
 
 def _digests(paths: Sequence[str], rules: DataRules) -> dict[str, bytes]:
