@@ -205,6 +205,17 @@ class UsesFiles(Protocol):
 
 
 @runtime_checkable
+class RestartsForPush(Protocol):
+    """A service that can tell beforehand whether a push restarts it (`switch`)."""
+
+    def can_adopt(self, config: ServiceConfig) -> bool:
+        """Return what `adopt` would, without changing anything."""
+
+    async def restarts_for_files(self) -> bool:
+        """Return whether a change of the files that it uses needs a restart."""
+
+
+@runtime_checkable
 class MayRunOnce(Protocol):
     """A service whose settings do not show whether it is a server or a kind of hook: a unit."""
 

@@ -1,6 +1,7 @@
 """What the supervisor knows about one service."""
 
 from collections.abc import Iterable
+from enum import Enum, auto
 from functools import cached_property
 
 import trio
@@ -20,9 +21,20 @@ def check_says(error: str) -> str:
     return f"its check says: {error}"
 
 
+class Files(Enum):
+    """Whether a service is known to use its files as they are now. `reload` has the transitions."""
+
+    CURRENT = auto()
+    STALE = auto()
+    """The configuration was reloaded after the service's current start had begun."""
+    COMPARING = auto()
+    AWAITS_TURN = auto()
+    """It takes its changed files without a restart, once the earlier services have theirs."""
+
+
 @define(eq=False, slots=False)
 class Supervised:
-    """A service with its phase on this node. Only the supervisor changes it."""
+    """A service with its phase on this node. Only the supervisor and its reload change it."""
 
     service: Service
     companion_of: Supervised | None = None
@@ -45,10 +57,7 @@ class Supervised:
     That is no phase, since it can last through several. A process that hangs in the kernel is still
     there during the back-off, and during the next attempt.
     """
-    is_stale: bool = False
-    """The configuration was reloaded after its current start had begun."""
-    refreshes: int = 0
-    """The looks at its files that are under way, and its reloads that wait for their turn."""
+    files: Files = Files.CURRENT
     position: int = 0
     """Its place in the list before the last reload. Outgoing services leave in reverse order."""
     awaits_migration: bool = False
@@ -124,7 +133,7 @@ class Supervised:
     @property
     def awaits_files(self) -> bool:
         """True while it runs, and may yet have to apply changed files. Later services wait."""
-        return self.phase is Phase.RUNNING and (self.is_stale or self.refreshes > 0)
+        return self.phase is Phase.RUNNING and self.files is not Files.CURRENT
 
     @property
     def is_as_wanted(self) -> bool:

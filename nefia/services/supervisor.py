@@ -5,7 +5,7 @@ methods here then decide everything:
 
 * `_work` is what a service's own task does in each phase. Its result is the next event.
 * `_next_step` says why a waiting service does not start yet.
-* `_advance` gives the services their turns: first to stop, and then to start.
+* `advance` gives the services their turns: first to stop, and then to start.
 * `_take` follows the table, and cancels the work of the old phase.
 
 `start_order` says whose turn it is to start. A service that is not *vital*, such as the portal,
@@ -26,7 +26,8 @@ early if a failure moves the services, or if a virtual IP or tunnel fails at all
 
 A reload may replace the list at any time. The services that it removes are *outgoing*: they are
 looked after until their turn to leave, and the new services start after that. A service whose files
-have changed is replaced in the same way, unless it has `reload: true`, and reloads in its turn.
+have changed is replaced in the same way, unless it can reload them (`reload`). A push stops those
+services first, and only then changes their files (`switch`).
 """
 
 from collections.abc import Awaitable, Callable, Container, Sequence
@@ -37,6 +38,7 @@ import trio
 from attrs import evolve
 
 from nefia.api.services import ServiceStatus
+from nefia.base import race
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NotFound, ServiceFailed
 from nefia.config import ServiceConfig
@@ -48,16 +50,16 @@ from nefia.services.interface import (
     HealthSource,
     Interruptible,
     Migrates,
-    ReloadsFiles,
     Service,
     ServiceState,
     Tenure,
-    UsesFiles,
 )
 from nefia.services.kinds import kind_of
 from nefia.services.phases import OPERATOR_RESTARTS, OPERATOR_STOPS, Event, Phase
+from nefia.services.reload import Reload
 from nefia.services.start_order import StartOrder
-from nefia.services.supervised import Supervised, check_says, graph_of_supervised
+from nefia.services.supervised import Files, Supervised, check_says, graph_of_supervised
+from nefia.services.switch import Switch
 from nefia.state.cluster.placement import AUTO_FAILURES
 
 FIRST_RETRY_SECONDS = 0.5
@@ -71,14 +73,10 @@ OBSTACLE_SECONDS = 0.2
 """The pause between checks of an obstacle that keeps a service from starting."""
 HOLD_SECONDS = 0.05
 """The pause between checks of a hold on all services, which usually ends within moments."""
-REFRESH_SECONDS = 10.0
-"""How long a reload waits for the files of one service, since a disk may hang."""
 STABLE_SECONDS = 30.0
 """After running for this long, a service's back-off is reset."""
 RECONFIGURED = "the configuration has changed"
-_UP = (Phase.STARTING, Phase.RUNNING)
-_AT_WORK = (*_UP, Phase.BETWEEN_BATCHES)
-_BEFORE_RUNNING = (ServiceState.WAITING, ServiceState.STARTING)
+_AT_WORK = (Phase.STARTING, Phase.RUNNING, Phase.BETWEEN_BATCHES)
 
 _log = structlog.get_logger("nefia.services")
 
@@ -117,11 +115,12 @@ class Supervisor:
         self._graph = graph_of_supervised(self.all)
         self._to_stop: list[Supervised] = []
         """The services that have to leave, in order. The first has its turn."""
-        self._is_comparing = False
-        """True from `replace` until `refresh` has found the other services that must restart. No
-        turn is given meanwhile."""
+        self._reload = Reload(self, clock)
+        self.switch = Switch(self, clock)
         self._advanced = trio.Event()
         """Set and replaced when one of those two queues may have changed."""
+        self._changed = trio.Event()
+        """Set and replaced when a service has changed its phase, or nothing is left of it."""
         self._running: tuple[trio.Nursery, Tenure] | None = None
         """The nursery for the services' tasks and their tenure, while `run` runs."""
         self._pause_reason: str | None = None
@@ -152,7 +151,7 @@ class Supervisor:
                 if not each.activity.cancel_called:  # Otherwise a request has come first.
                     self._take(each, event)
                     self._reconsider(each)
-                    self._advance()
+                    self.advance()
 
     async def _work(self, each: Supervised, tenure: Tenure) -> Event:
         match each.phase:
@@ -176,7 +175,7 @@ class Supervisor:
                 await sleep(self._clock, min(FIRST_RETRY_SECONDS * 2**doublings, MAX_RETRY_SECONDS))
                 return Event.RETRY
             case Phase.BLOCKED:
-                await sleep(self._clock, HOLD_SECONDS if self._hold() else OBSTACLE_SECONDS)
+                await sleep(self._clock, HOLD_SECONDS if self._hold_of(each) else OBSTACLE_SECONDS)
                 return self._next_step(each)
             case _:  # Whoever ends the reason for any other wait calls `_reconsider`.
                 await trio.sleep_forever()
@@ -185,7 +184,7 @@ class Supervisor:
     async def _start(self, each: Supervised, tenure: Tenure) -> Event:
         """Try once to start the service, unless its data is not here, or goes meanwhile."""
         each.stop_reason = ""
-        each.is_stale = False
+        each.files = Files.CURRENT
         await self._until_dependents_stop(each)
         if self._health.data.has_data(each.name):
             if obstacle := await self._health.data.examine(each.name):
@@ -194,10 +193,11 @@ class Supervisor:
             await trio.lowlevel.checkpoint_if_cancelled()
         why_data_lost = partial(self._health.data.why_lost, each.name)
         tenure = evolve(tenure, memory=self._memories(each.name), why_data_lost=why_data_lost)
-        if end := await self._migrate(each, tenure):
+        is_newest = not self.switch.restarts_on_old_files(each)
+        if is_newest and (end := await self._migrate(each, tenure)):
             return end
         await self._health.data.note_local_directories(each.name)
-        if obstacle := await self._health.versions.clearance(each.service.config):
+        if is_newest and (obstacle := await self._health.versions.clearance(each.service.config)):
             each.error = obstacle
             return Event.BLOCK
         each.check_error = ""
@@ -212,7 +212,7 @@ class Supervisor:
         """Return the error of a step of the start, or end that step if the service's data goes."""
         if not self._health.data.has_data(each.name):
             return await step()
-        return await _first(step, partial(self._health.data.until_lost, each.name))
+        return await race.first(step, partial(self._health.data.until_lost, each.name))
 
     async def _attempt(self, each: Supervised, tenure: Tenure) -> str:
         """Start the service, and repeat its check until that passes. Return the error, or ""."""
@@ -225,7 +225,7 @@ class Supervisor:
 
         async def until_ready() -> None:
             each.check_error = await self._health.check(config, tenure)
-            if each.check_error and (ended := await _first(each.service.failed, check_passes)):
+            if each.check_error and (ended := await race.first(each.service.failed, check_passes)):
                 raise ended
 
         seconds = config.start_timeout + (GUARD_SECONDS if each.is_external else 0)
@@ -249,10 +249,10 @@ class Supervisor:
         each.awaits_migration = False
         if version is None or not isinstance(each.service, Migrates):
             return None
-        if self._hold():  # The files are not those of that version yet.
+        if self._hold_of(each):  # The files are not those of that version yet.
             return Event.BLOCK
         each.awaits_migration = True
-        self._advance()
+        self.advance()
         migrate = each.service.migrate
 
         async def migration() -> str:
@@ -274,7 +274,7 @@ class Supervisor:
     async def _end_failed_start(self, each: Supervised, error: str) -> Event:
         await trio.lowlevel.checkpoint_if_cancelled()
         each.service.fence()
-        if each.is_stale and each.phase is Phase.STARTING:
+        if each.files is Files.STALE and each.phase is Phase.STARTING:
             # A reload has overtaken this start, so the failure may be the former version's.
             each.stop_reason = RECONFIGURED
             return Event.STOP
@@ -295,9 +295,9 @@ class Supervisor:
 
         if each.stop_reason:  # It was asked while it was kept; see `_ask_to_stop`.
             return Event.STOP
-        if each.is_stale:
-            await self._refresh(each)
-        failure = await _first(each.service.failed, broken, shut_out)
+        if each.files is Files.STALE:
+            await self._reload.compare_running(each)
+        failure = await race.first(each.service.failed, broken, shut_out)
         await trio.lowlevel.checkpoint_if_cancelled()
         if isinstance(failure, BatchEnded):
             _log.info("batch_ended", service=each.name)
@@ -353,13 +353,13 @@ class Supervisor:
         if not each.is_wanted:
             each.error = ""
             return Event.DISABLE
-        if self.is_paused(each):
+        if self.is_paused(each) or (each.is_worker and self.switch.pauses(each)):
             return Event.PAUSE
         if self._follows_jobs(each):
             return Event.HOLD_FOR_JOBS
         if self._awaits_turn(each):
             return Event.QUEUE
-        if self._hold():
+        if self._hold_of(each):
             return Event.BLOCK
         if self._is_name_taken(each):  # The guard goes by names.
             return Event.BLOCK
@@ -373,6 +373,11 @@ class Supervisor:
             return Event.BLOCK
         return Event.START
 
+    def _hold_of(self, each: Supervised) -> str:
+        if self.switch.restarts_on_old_files(each):
+            return ""
+        return self._hold() or self.switch.hold(each)
+
     def _missing_provider(self, each: Supervised) -> Supervised | None:
         names = self._graph.providers.get(each.name, ())
         providers = (self._in_force(self.find(name)) for name in names)
@@ -383,14 +388,14 @@ class Supervisor:
 
         It waits only until a reload has looked at its files, since new ones need a turn again.
         """
-        if each.has_run and self._is_comparing and (each.is_stale or each.refreshes):
+        if each.has_run and self._reload.is_comparing and each.files is not Files.CURRENT:
             return True
         if each.has_run or each not in self._to_start:
             return False
         return not self._has_turn(each)
 
     def _has_turn(self, each: Supervised) -> bool:
-        if self._to_stop or self._is_comparing:
+        if self._to_stop or self._reload.is_comparing:
             return False
         return self._to_start.has_turn(each)
 
@@ -423,7 +428,7 @@ class Supervisor:
         has_jobs = any(each.may_have_jobs for each in self._removed)
         return has_jobs and {each.phase for each in self._outgoing} == {Phase.RUNNING}
 
-    def _advance(self) -> None:
+    def advance(self) -> None:
         """Give out the turns that are due. This follows every event that may end a wait."""
         if not self._running:
             return
@@ -440,7 +445,7 @@ class Supervisor:
 
     def _stop_in_turn(self) -> None:
         """Have the next service leave, once the one before it is gone."""
-        if not self._to_stop and not self._outgoing_serve_on and not self._is_comparing:
+        if not self._to_stop and not self._outgoing_serve_on and not self._reload.is_comparing:
             self._to_stop = self._outgoing
         while self._to_stop:
             first, *others = self._to_stop
@@ -459,9 +464,9 @@ class Supervisor:
         """Let the next service start, once the one before it runs, fails or has a reason not to."""
         for each in self._to_start.turns():
             self._reconsider(each)
-            if self._is_comparing or each.awaits_files:
+            if self._reload.is_comparing or each.awaits_files:
                 return
-            if each.phase is Phase.BLOCKED and self._hold():
+            if each.phase is Phase.BLOCKED and self._hold_of(each):
                 return  # Unlike an obstacle, a hold keeps the order.
             if each.phase in phases.LET_LATER_ONES_START or each.companion_of:
                 self._to_start.leave(each)
@@ -469,6 +474,11 @@ class Supervisor:
     def _reconsider(self, each: Supervised) -> None:
         if self._running and each.phase in phases.WAITING:
             self._take(each, self._next_step(each))
+
+    def reconsider_all(self) -> None:
+        for each in self.all:
+            self._reconsider(each)
+        self.advance()
 
     def _leave(self, each: Supervised) -> None:
         if each.phase is not Phase.LEAVING:
@@ -508,6 +518,8 @@ class Supervisor:
                 _log.info("service_" + each.state.value, service=each.name, term=each.term)
                 self._on_state_change(each)
         self._on_phase_change(each)
+        self._changed.set()
+        self._changed = trio.Event()
 
     # A tenure, from its beginning to its end.
 
@@ -524,11 +536,12 @@ class Supervisor:
                     nursery.start_soon(self._supervise, each, tenure)
                 self._enqueue([each for each in self.all if each not in resumed])
                 self._all_have_run = self.all_run
-                self._advance()
+                self.advance()
                 task_status.started()
                 await trio.sleep_forever()
             finally:
                 self._running = None
+                self.switch.tenure_ends()
                 self._stop_reason = None
                 self._all_have_run = False
                 self._to_start = StartOrder(self._health.versions.is_changed)
@@ -544,7 +557,7 @@ class Supervisor:
             each.clear_record()
             each.term = tenure.term
             step = self._next_step(each)
-            self._take(each, Event.QUEUE if step is Event.START else step)  # `_advance` follows.
+            self._take(each, Event.QUEUE if step is Event.START else step)  # `advance` follows.
             nursery.start_soon(self._supervise, each, tenure)
 
     def pause_workers(self, reason: str) -> None:
@@ -553,14 +566,12 @@ class Supervisor:
         for each in self.all:
             if each.is_worker:
                 self._ask_to_stop(each, reason)
-        self._advance()
+        self.advance()
 
     def resume_workers(self) -> None:
         """Let the workers start again. A worker that still has jobs finishes them first."""
         self._pause_reason = None
-        for each in self.all:
-            self._reconsider(each)
-        self._advance()
+        self.reconsider_all()
 
     def is_paused(self, each: Supervised) -> bool:
         return self._pause_reason is not None and each.is_worker
@@ -576,17 +587,23 @@ class Supervisor:
             return
         self._stop_reason = reason
         self._all_have_run = False
+        self.switch.tenure_ends()
         services = [*self._removed, *reversed(self.all)]
         self._to_stop = sorted(services, key=lambda each: not each.is_worker)
+        self.interrupt(services)
+        while self._to_stop:
+            await self._advanced.wait()
+
+    def interrupt(self, services: Sequence[Supervised]) -> None:
+        """Have the workers among these services give up their jobs, and leave."""
+        reason = self._stop_reason or RECONFIGURED
         for each in services:
             if isinstance(each.service, Interruptible):
                 if each.may_have_jobs:
                     _log.warning("workers_interrupted", service=each.name, reason=reason)
                     each.service.interrupt(reason)
                 self._leave(each)
-        self._advance()
-        while self._to_stop:
-            await self._advanced.wait()
+        self.advance()
 
     async def stop_at_once(self, reason: str) -> None:
         """Stop the services inside this process together, after a lost lease. `fence` must follow.
@@ -665,7 +682,7 @@ class Supervisor:
             if each.is_wanted != is_wanted:
                 each.is_wanted = is_wanted
                 self._ask_to_stop(each, OPERATOR_RESTARTS if is_wanted else OPERATOR_STOPS)
-                self._advance()
+                self.advance()
 
     def restart(self, name: str, reason: str = OPERATOR_RESTARTS) -> None:
         """Restart a service. If it waits for its next attempt, start it at once.
@@ -685,7 +702,7 @@ class Supervisor:
         if each.state is ServiceState.STOPPED:
             raise ServiceFailed(f"{name} does not run here: it is {each.state.value}")
         self._ask_to_stop(each, reason)
-        self._advance()
+        self.advance()
 
     async def reload(self, name: str) -> str | None:
         """Reload a running service, as `Service.reload` does. Raises NotFound and ServiceFailed."""
@@ -719,24 +736,24 @@ class Supervisor:
         on. If the old `jobs` had failed before the reload, there is no step 2, but the new one is
         BLOCKED until nothing is left of it.
         """
-        for position, listed in enumerate(self.all):
-            listed.position = position
+        self._note_positions()
         removed = {each.name: each for each in self.all}
         companions = self.companions
         added = []
+        kept = []
         self.all = []
         for config in sorted(configs, key=lambda config: not config.is_vital):
             each = removed.get(config.name)
             if each is not None and each.service.adopt(config):
                 del removed[config.name]
-                each.is_stale = True
+                kept.append(each)
             else:
                 is_wanted = config.name not in stopped
                 each = Supervised(make(config), since=self._clock.now(), is_wanted=is_wanted)
                 added.append(each)
             self.all.append(each)
             self.all += [removed.pop(it.name) for it in companions if it.companion_of is each]
-        self._is_comparing = any(each.has_run for each in self.all)
+        self._reload.begin(kept)
         self._list_changed(added, [*removed.values()])
 
     def add_companion(self, service: Service, of: str, stopped: Container[str]) -> None:
@@ -755,7 +772,7 @@ class Supervisor:
         self._list_changed([], [each])
 
     def _list_changed(self, added: Sequence[Supervised], removed: Sequence[Supervised]) -> None:
-        """Removed workers begin to finish their jobs. The others leave when `_advance` says so."""
+        """Removed workers begin to finish their jobs. The others leave when `advance` says so."""
         if added or removed:
             _log.info(
                 "services_changed", new=[e.name for e in added], old=[e.name for e in removed]
@@ -771,99 +788,62 @@ class Supervisor:
                 self._ask_to_stop(each, RECONFIGURED)
         self._forget_removed()
         self._enqueue(added)
-        self._advance()
+        self.advance()
+
+    def _note_positions(self) -> None:
+        for position, each in enumerate(self.all):
+            each.position = position
 
     async def refresh(self) -> None:
-        """Make the services that `replace` has kept use their files as they are now.
+        """Make the services that `replace` has kept use their files as they are now."""
+        await self._reload.compare()
 
-        A service that is starting does so once it runs. One that keeps failing starts afresh. One
-        that is between two runs must not get new files before an earlier service has migrated.
-        """
-        for each in self.all:
-            is_retrying = each.phase is Phase.FAILED or each.state in _BEFORE_RUNNING
-            if each.is_stale and each.phase in (Phase.RUNNING, Phase.KEPT):
-                await self._refresh(each)
-            elif await self._has_new_files_between_runs(each):
-                self._restart_in_order(each)
-            elif each.failures and is_retrying:
-                self._restart_afresh(each)  # The change may be the remedy.
-        self._is_comparing = False
-        for each in self.all:
-            if each.has_run:
-                self._reconsider(each)
-        self._advance()
+    # What a reload and a switch have the supervisor do.
 
-    async def _has_new_files_between_runs(self, each: Supervised) -> bool:
-        if not (each.is_stale and each.has_run and each.phase is not Phase.STARTING):
-            return False
-        if not (self._running and isinstance(each.service, UsesFiles)):
-            return False
-        return await self._ask(each, each.service.has_its_files) is False
-
-    async def _refresh(self, each: Supervised) -> None:
-        """Apply the files now, or give the service a place in the order of starts."""
-        each.is_stale = False
-        each.refreshes += 1
-        try:
-            service = each.service
-            would_reload = service.would_reload if isinstance(service, ReloadsFiles) else None
-            if would_reload and await self._ask(each, would_reload) and self._running:
-                each.refreshes += 1
-                self._to_start.line_up([each], self.all)
-                self._running[0].start_soon(self._reload_in_turn, each)
+    def restart_in_order(self, services: Sequence[Supervised]) -> None:
+        """Have services leave and start again, as if a reload had changed their settings."""
+        replacements: dict[Supervised, Supervised] = {}
+        for old in services:
+            if self._running and old in self.all:
+                now = self._clock.now()
+                replacements[old] = Supervised(old.service, since=now, is_wanted=old.is_wanted)
             else:
-                await self._apply_files(each)
-        finally:
-            each.refreshes -= 1
-        self._advance()
-
-    async def _reload_in_turn(self, each: Supervised) -> None:
-        try:
-            while each in self._to_start and (self._outgoing or not self._has_turn(each)):
-                await self._advanced.wait()
-            if each in self.all and each.phase is Phase.RUNNING:
-                await self._apply_files(each)
-        finally:
-            each.refreshes -= 1
-        self._advance()
-
-    async def _apply_files(self, each: Supervised) -> None:
-        running_since = each.since
-        is_applied = await self._ask(each, each.service.refresh)
-        if is_applied:
-            _log.info("service_reloaded", service=each.name)
-        elif is_applied is False:
-            has_read_them = each.since != running_since and each.phase in _UP
-            if not has_read_them:
-                self._restart_in_order(each)
-
-    async def _ask(self, each: Supervised, question: Callable[[], Awaitable[bool]]) -> bool | None:
-        """Ask a service about its files. Log a failure, and return None for it."""
-        error = ServiceFailed(f"its files were not read within {REFRESH_SECONDS:g} s")
-        with self._clock.deadline_scope(self._clock.now() + REFRESH_SECONDS):
-            try:
-                return await question()
-            except ServiceFailed as failure:
-                error = failure
-        _log.error("service_not_reloaded", service=each.name, error=error.message, hint=error.hint)
-        return None
-
-    def _restart_in_order(self, old: Supervised) -> None:
-        """Have a service leave and start again, as if the reload had changed its settings."""
-        if not self._running or old not in self.all:
-            self._restart_afresh(old)
+                self.restart_afresh(old)
+        if not replacements:
             return
-        new = Supervised(old.service, since=self._clock.now(), is_wanted=old.is_wanted)
-        self.all[self.all.index(old)] = new
+        if not self._reload.is_comparing:  # Otherwise the order before the reload counts.
+            self._note_positions()
+        self.all[:] = [replacements.get(each, each) for each in self.all]
         for each in self.companions:
-            if each.companion_of is old:
-                each.companion_of = new
-        self._list_changed([new], [old])
+            if each.companion_of in replacements:
+                each.companion_of = replacements[each.companion_of]
+        self._list_changed([*replacements.values()], [*replacements])
 
-    def _restart_afresh(self, each: Supervised) -> None:
+    def restart_afresh(self, each: Supervised) -> None:
         each.failures = 0
         self._ask_to_stop(each, RECONFIGURED)
-        self._advance()
+        self.advance()
+
+    def finish_jobs_of(self, workers: Sequence[Supervised]) -> None:
+        for each in workers:
+            self._ask_to_stop(each, RECONFIGURED)
+        self.advance()
+
+    def run_in_turn(self, each: Supervised, work: Callable[[], Awaitable[None]]) -> None:
+        """Give a running service a place in the order of starts, and do `work` in its turn."""
+
+        async def run() -> None:
+            while each in self._to_start and (self._outgoing or not self._has_turn(each)):
+                await self._advanced.wait()
+            await work()
+            self.advance()
+
+        assert self._running is not None
+        self._to_start.line_up([each], self.all)
+        self._running[0].start_soon(run)
+
+    async def until_changed(self) -> None:
+        await self._changed.wait()
 
     # What others ask. Nothing below changes anything.
 
@@ -887,6 +867,20 @@ class Supervisor:
     @property
     def _active(self) -> list[Supervised]:
         return [each for each in (*self._removed, *self.all) if each.phase is not Phase.IDLE]
+
+    @property
+    def removed(self) -> Sequence[Supervised]:
+        return self._removed
+
+    @property
+    def is_running(self) -> bool:
+        """True during a tenure."""
+        return self._running is not None
+
+    @property
+    def may_start(self) -> bool:
+        """True during a tenure, until its planned stop begins."""
+        return self.is_running and self._stop_reason is None
 
     @property
     def kept(self) -> list[Supervised]:
@@ -981,7 +975,7 @@ class Supervisor:
         return {name, *self._graph.restarting_with([name])}
 
     def _status_of(self, each: Supervised) -> ServiceStatus:
-        hold = self._hold() if each.phase is Phase.BLOCKED else ""
+        hold = self._hold_of(each) if each.phase is Phase.BLOCKED else ""
         return ServiceStatus(
             name=each.name,
             kind=each.service.config.kind,
@@ -997,17 +991,3 @@ class Supervisor:
             waits_for=each.waits_for,
             detail=each.service.status() if each.state is ServiceState.RUNNING else None,
         )
-
-
-async def _first[T](*waits: Callable[[], Awaitable[T]]) -> T:
-    """Return the result of the wait that ends first, and cancel the others."""
-    results: list[T] = []
-
-    async def run(wait: Callable[[], Awaitable[T]]) -> None:
-        results.append(await wait())
-        nursery.cancel_scope.cancel()
-
-    async with trio.open_nursery() as nursery:
-        for wait in waits:
-            nursery.start_soon(run, wait)
-    return results[0]

@@ -40,7 +40,7 @@ class Pushes(Pair):
 
     def push(self, text: str, cluster: str = CLUSTER, **when: int) -> None:
         data = self.bundle(text)
-        writer.submit(self.config, cluster, self.sign(data, cluster, **when), data, is_check=False)
+        writer.stage(self.config, cluster, self.sign(data, cluster, **when), data).swap()
 
     @property
     def live(self) -> str:
@@ -62,7 +62,7 @@ def workdir() -> Iterator[Path]:
 def test_a_check_writes_nothing_and_a_push_can_be_repeated(pushes: Pushes) -> None:
     data = pushes.bundle("new")
     check = pushes.sign(data, check_audience(CLUSTER))
-    writer.submit(pushes.config, CLUSTER, check, data, is_check=True)
+    writer.check(pushes.config, CLUSTER, check, data)
     assert pushes.live == "old"
     for _ in range(2):
         pushes.push("new")
@@ -76,6 +76,7 @@ def test_no_validator_runs_without_the_signature(pushes: Pushes, tmp_path, is_ch
     audience, wrong = [CLUSTER, check_audience(CLUSTER)][:: -1 if is_check else 1]
     write_files(tmp_path / "stranger", operator_key.new_files())
     good = pushes.sign(data, audience)
+    submit = writer.check if is_check else writer.stage
     for cluster, statement in (
         (CLUSTER, pushes.sign(data, audience, directory=tmp_path / "stranger")),
         (CLUSTER, pushes.sign(b"other files", audience)),
@@ -84,9 +85,9 @@ def test_no_validator_runs_without_the_signature(pushes: Pushes, tmp_path, is_ch
         (CLUSTER, evolve(good, version=2)),
     ):
         with pytest.raises(Permission, match="sign"):
-            writer.submit(pushes.config, cluster, statement, data, is_check=is_check)
+            submit(pushes.config, cluster, statement, data)
     assert not (tmp_path / "ran").exists()
-    writer.submit(pushes.config, CLUSTER, good, data, is_check=is_check)
+    submit(pushes.config, CLUSTER, good, data)
     assert (tmp_path / "ran").exists()
 
 
@@ -94,7 +95,7 @@ def test_no_validator_runs_without_the_signature(pushes: Pushes, tmp_path, is_ch
 def test_invalid_files_are_not_installed(pushes: Pushes) -> None:
     data = pushes.bundle("new", validate=["false"])
     with pytest.raises(InvalidConfiguration, match="validate of app"):
-        writer.submit(pushes.config, CLUSTER, pushes.sign(data), data, is_check=False)
+        writer.stage(pushes.config, CLUSTER, pushes.sign(data), data)
     assert pushes.live == "old"
 
 
@@ -143,12 +144,18 @@ def test_the_command_serves_its_own_daemon_over_a_socket(pushes: Pushes, workdir
     monkeypatch.setattr(writer, "SOCKET", workdir / "files.sock")
 
     def accept() -> None:
-        for _ in range(2):
+        for _ in range(3):
             with listener.accept()[0] as peer:
                 subprocess.run([sys.executable, "-c", program, *options], stdin=peer, stdout=peer)
 
     with socket.create_server(str(writer.SOCKET), family=socket.AF_UNIX) as listener:
         threading.Thread(target=accept, daemon=True).start()
+        data = pushes.bundle("discarded")
+        staged = writer.stage(pushes.config, CLUSTER, pushes.sign(data), data)
+        assert len([*pushes.target.glob(".*.nefia-new")]) == 1
+        staged.discard()
+        assert not [*pushes.target.glob(".*.nefia-new")]
+        assert pushes.live == "old"
         pushes.push("new")
         pushes.config = evolve(pushes.config, path=workdir / "nefia.yaml")
         with pytest.raises(Permission, match="writes only for the daemon of"):

@@ -29,7 +29,7 @@ PLACEMENT_MUTANTS = (
     _mutant(
         "services: a node that is held starts services",
         "services/supervisor.py",
-        "        if self._hold():\n",
+        "        if self._hold_of(each):\n",
         "        if False:\n",
         "node/test_node_reload.py::test_a_short_hold_delays_starts_and_moves_nothing",
     ),

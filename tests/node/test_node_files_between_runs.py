@@ -8,7 +8,7 @@ from attrs import evolve
 from structlog.testing import capture_logs
 
 from nefia.base.errors import ServiceFailed
-from nefia.services.supervisor import REFRESH_SECONDS
+from nefia.services.reload import REFRESH_SECONDS
 from tests.node.configurations import A, B
 from tests.node.service_stubs import ServiceCluster, StubService
 

@@ -4,15 +4,27 @@ The daemon's sandbox keeps it from writing most of the machine. So systemd start
 each connection to nefia-files.socket. The writer believes nothing that the daemon says: it reads
 nefia.yaml and the pinned operator key itself, and takes paths and validators only from a bundle
 whose signature it has verified. A daemon that runs without its unit does the same in a thread.
+
+An installation is a conversation of two steps, between which the daemon stops the services:
+
+    daemon                                writer
+    a `Request`, after its length   ──►   validates, and writes under hidden names
+                                    ◄──   a line of JSON, which is {} or an error
+    `SWAP`                          ──►   renames
+                                    ◄──   another such line
+
+A check ends after the first step. If the daemon hangs up instead of sending `SWAP`, the writer
+deletes what it has written.
 """
 
 import fcntl
 import os
 import socket
-from collections.abc import Sequence
-from contextlib import suppress
+import struct
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, Protocol
 
 import msgspec
 
@@ -42,6 +54,8 @@ RECORD = "files.json"
 """The last push that was installed. The name is the format's version."""
 MAX_REQUEST_BYTES = MAX_BUNDLE_BYTES + 64 * 1024
 MAX_ANSWER_BYTES = 64 * 1024
+LENGTH = struct.Struct(">I")
+SWAP = b"s"
 ANSWER_SECONDS = 130.0
 """It exceeds RuntimeMaxSec= of nefia-files@.service."""
 _NEEDS_UNITS = (
@@ -83,19 +97,40 @@ class Installed(msgspec.Struct, frozen=True):
 # The daemon's side.
 
 
-def submit(
-    config: Config, cluster_id: str, statement: Statement, data: bytes, *, is_check: bool
-) -> None:
-    """Have the file sets of a bundle checked and, unless `is_check`, installed. Raises NefiaError.
+class StagedFiles(Protocol):
+    """The file sets of a bundle, validated and written under hidden names."""
 
-    Repeating it is harmless.
+    def swap(self) -> list[str] | None:
+        """Put them in place. Raises NefiaError, whose `changed` is False if the old files stay."""
+
+    def discard(self) -> None:
+        """Delete them. After `swap` it does nothing."""
+
+    def hang_up(self) -> None:
+        """Give them up without blocking. The next installation deletes what is left of them."""
+
+
+def check(config: Config, cluster_id: str, statement: Statement, data: bytes) -> None:
+    """Have the file sets of a bundle checked. Raises NefiaError."""
+    _submit(config, cluster_id, statement, data, is_check=True).discard()
+
+
+def stage(config: Config, cluster_id: str, statement: Statement, data: bytes) -> StagedFiles:
+    """Have the file sets of a bundle checked and staged. Raises NefiaError.
+
+    Repeating an installation is harmless.
     """
+    return _submit(config, cluster_id, statement, data, is_check=False)
+
+
+def _submit(
+    config: Config, cluster_id: str, statement: Statement, data: bytes, *, is_check: bool
+) -> StagedFiles:
     request = Request(os.path.realpath(config.path or ""), cluster_id, statement, data, is_check)
     if os.environ.get("NEFIA_GUARD") == "unit":  # nefia.service sets it, also that of 0.2.0.
-        _ask(request)
-        return
+        return _Conversation(request)
     try:
-        perform(config, request, directory_of(config) / DIRECTORY)
+        return Writing(config, request, directory_of(config) / DIRECTORY)
     except writing.ReadOnly as error:
         error.hint = _how_to_allow_writing()
         raise
@@ -107,64 +142,102 @@ def _how_to_allow_writing() -> str:
     return f"if a sandbox is the cause, {_NEEDS_UNITS}" if os.geteuid() == 0 else ""
 
 
-def _ask(request: Request) -> None:
-    with socket.socket(socket.AF_UNIX) as connection:
-        connection.settimeout(ANSWER_SECONDS)
+class _Conversation:
+    """The connection to one writer, which has performed the request. Raises NefiaError."""
+
+    def __init__(self, request: Request) -> None:
+        self._connection = socket.socket(socket.AF_UNIX)
+        self._connection.settimeout(ANSWER_SECONDS)
         try:
-            connection.connect(str(SOCKET))
+            self._connection.connect(str(SOCKET))
         except OSError as error:
+            self._connection.close()
             raise Permission(
                 f"files: needs nefia-files.socket, which does not answer: {error.strerror}",
                 hint=_NEEDS_UNITS,
             ) from None
+        encoded = msgspec.msgpack.encode(request)
+        self._ask(LENGTH.pack(len(encoded)) + encoded)
+
+    def swap(self) -> None:
+        self._ask(SWAP)
+        self._connection.close()
+
+    def discard(self) -> None:
+        """Wait until the writer has ended, so that it cannot delete what the next one stages."""
+        with self._connection, suppress(OSError):
+            self._connection.shutdown(socket.SHUT_WR)
+            self._connection.recv(1)
+
+    def hang_up(self) -> None:
+        self._connection.close()
+
+    def _ask(self, message: bytes) -> None:
         try:
-            connection.sendall(msgspec.msgpack.encode(request))
-            connection.shutdown(socket.SHUT_WR)
-            with connection.makefile("rb") as stream:
-                refusal = msgspec.json.decode(stream.read(MAX_ANSWER_BYTES))
+            self._connection.sendall(message)
+            with self._connection.makefile("rb") as stream:
+                refusal = msgspec.json.decode(stream.readline(MAX_ANSWER_BYTES))
         except OSError, msgspec.DecodeError:
+            self._connection.close()
             raise Permission(
                 "nefia-files@.service has ended without an answer",
-                changed=False if request.is_check else "unknown",
+                changed="unknown" if message == SWAP else False,
                 hint="see journalctl -u 'nefia-files@*'",
             ) from None
-    if refusal:
-        raise NefiaError.from_json(refusal)
+        if refusal:
+            self._connection.close()
+            raise NefiaError.from_json(refusal)
 
 
 # The writer's side.
 
 
 def serve(config_path: Path, state_dir: str | None, given: BinaryIO, answer: BinaryIO) -> str:
-    """Answer one request, and return a sentence for the journal."""
-    refusal = {}
+    """Hold one conversation, and return a sentence for the journal."""
+
+    def reply(refusal: object) -> None:
+        with suppress(OSError):  # The daemon may have stopped, and then asks again.
+            answer.write(msgspec.json.encode(refusal) + b"\n")
+            answer.flush()
+
     try:
-        request = _decode(given.read(MAX_REQUEST_BYTES))
+        request = _read_request(given)
         if request.config != os.path.realpath(config_path):
             raise Permission(
                 f"nefia-files@.service writes only for the daemon of {config_path}",
                 hint="give it the same --config as nefia.service",
             )
-        changed = perform(_own_settings(config_path, state_dir), request, WRITER_DIRECTORY)
-        outcome = "checked" if request.is_check else f"changed {', '.join(changed) or 'nothing'}"
-        sentence = f"Version {request.statement.version}: {outcome}."
+        staged = Writing(_own_settings(config_path, state_dir), request, WRITER_DIRECTORY)
+        reply({})
+        if request.is_check:
+            outcome = "checked"
+        elif _is_swap_wanted(given):
+            outcome = f"changed {', '.join(staged.swap()) or 'nothing'}"
+            reply({})
+        else:
+            staged.discard()
+            outcome = "checked, and not installed yet"
     except NefiaError as error:
-        refusal = error.to_json()
-        sentence = f"Refused: {error.message}"
-    with suppress(OSError):  # The daemon may have stopped, and then asks again.
-        answer.write(msgspec.json.encode(refusal))
-        answer.flush()
-    return sentence
+        reply(error.to_json())
+        return f"Refused: {error.message}"
+    return f"Version {request.statement.version}: {outcome}."
 
 
-def _decode(data: bytes) -> Request:
-    try:
-        return msgspec.msgpack.decode(data, type=Request)
-    except ValueError, msgspec.DecodeError, RecursionError:
-        raise InvalidArgument(
-            "nefia-files@.service does not understand the request",
-            hint="if nefia was upgraded, restart the daemon",
-        ) from None
+def _read_request(given: BinaryIO) -> Request:
+    with suppress(ValueError, msgspec.DecodeError, RecursionError, struct.error):
+        [length] = LENGTH.unpack(given.read(LENGTH.size))
+        if length <= MAX_REQUEST_BYTES:
+            return msgspec.msgpack.decode(given.read(length), type=Request)
+    raise InvalidArgument(
+        "nefia-files@.service does not understand the request",
+        hint="if nefia was upgraded, restart the daemon",
+    )
+
+
+def _is_swap_wanted(given: BinaryIO) -> bool:
+    with suppress(OSError):
+        return given.read(len(SWAP)) == SWAP
+    return False
 
 
 def _own_settings(path: Path, state_dir: str | None) -> Config:
@@ -180,24 +253,52 @@ def _own_settings(path: Path, state_dir: str | None) -> Config:
     return Config(path=path, state_dir=state, cluster=ClusterConfig(**found))
 
 
-def perform(config: Config, request: Request, records: Path) -> list[str]:
-    """Verify a request, and carry it out. Returns the changed paths. Raises NefiaError."""
-    push = _verified(directory_of(config), request)
-    bundle = Bundle.decode(request.bundle)
-    plan = PushPlan.of(config, bundle)
-    with failing_as(records, "written"):
-        records.mkdir(mode=0o700, exist_ok=True)
-        with opened(resolve(records)) as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)
-            _require_not_replayed(push, records / RECORD)
+class Writing:
+    """Verifies a request, checks its files and, unless it is a check, stages them.
+
+    It is the `StagedFiles` of the process that writes. Raises NefiaError.
+    """
+
+    def __init__(self, config: Config, request: Request, records: Path) -> None:
+        self._records = records
+        self._push = _verified(directory_of(config), request)
+        self._staged: writing.Staged | None = None
+        plan = PushPlan.of(config, Bundle.decode(request.bundle))
+        with self._locked():
+            _require_not_replayed(self._push, records / RECORD)
             absent = plan.absent_files()
             changes = writing.check(config, plan.file_sets, plan.files, absent, records)
             refuse(plan.data(config))  # Only now, since a service may have stored some meanwhile.
             if request.is_check:
                 _check_projects(config, plan, changes)
-                return []
-            write_file(records / RECORD, msgspec.json.encode(push), 0o600)
-            return writing.apply(config, plan.file_sets, changes)
+            else:
+                write_file(records / RECORD, msgspec.json.encode(self._push), 0o600)
+                self._staged = writing.Staged(config, plan.file_sets, changes)
+
+    def swap(self) -> list[str]:
+        assert self._staged is not None
+        with self._locked():
+            _require_not_replayed(self._push, self._records / RECORD)
+            staged = self._staged
+            self._staged = None
+            return staged.swap()
+
+    def discard(self) -> None:
+        if self._staged is not None:
+            self._staged.discard()
+            self._staged = None
+
+    def hang_up(self) -> None:
+        """No other process waits."""
+
+    @contextmanager
+    def _locked(self) -> Iterator[None]:
+        """The lock is free between the two steps, since the next push may be checked meanwhile."""
+        with failing_as(self._records, "written"):
+            self._records.mkdir(mode=0o700, exist_ok=True)
+            with opened(resolve(self._records)) as lock:
+                fcntl.flock(lock, fcntl.LOCK_EX)
+                yield
 
 
 def _check_projects(config: Config, plan: PushPlan, changes: Sequence[Change]) -> None:

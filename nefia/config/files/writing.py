@@ -1,8 +1,9 @@
 """Checks and installs file sets, for `join`, `restore` and the writer of pushes.
 
-An installation first creates everything under hidden names, and only then renames. If a step fails,
-the earlier ones are undone. After a crash each file is whole, and installing again finishes the
-rest. Nothing is written in place, so no hard link leads to another file.
+An installation first creates everything under hidden names, which is `Staged`, and only then
+renames. A push stops the services between these two steps. If a renaming fails, the earlier ones
+are undone. After a crash each file is whole, and installing again finishes the rest. Nothing is
+written in place, so no hard link leads to another file.
 """
 
 import os
@@ -71,48 +72,68 @@ def install(config: Config, sets: Sequence[FileSet], absent: Collection[str] = (
 
     Return the changed paths.
     """
-    return apply(config, sets, _writable_changes(config, sets, absent))
+    return Staged(config, sets, _writable_changes(config, sets, absent)).swap()
 
 
-def apply(config: Config, sets: Sequence[FileSet], changes: Sequence[Change]) -> list[str]:
-    """Like `install`, with the `changes` that `check` has returned for these sets."""
-    directories = {Path(change.path).parent for change in changes}
-    _tidy(directories | _directories_of(sets) if config.cluster.may_lead else directories)
-    replacements = [change for change in changes if not change.keeps_content]
-    count = sum(change.new.count() if change.new else 1 for change in replacements)
-    syncs = count <= MAX_SYNCED_SINGLY
-    try:
+class Staged:
+    """Changes whose new entries are written under hidden names. `swap` or `discard` must follow.
+
+    `changes` are what `check` has returned for these sets. Raises NefiaError.
+    """
+
+    def __init__(self, config: Config, sets: Sequence[FileSet], changes: Sequence[Change]) -> None:
+        self._changes = changes
+        self._directories = {Path(change.path).parent for change in changes}
+        self._replacements = [change for change in changes if not change.keeps_content]
+        count = sum(change.new.count() if change.new else 1 for change in self._replacements)
+        self._syncs = count <= MAX_SYNCED_SINGLY
+        # A directory's new mode may be all that protects a key which is staged in it. But the old
+        # version may still need the old mode, so such entries are written only with the swap.
+        reowned = tuple(f"{change.path}/" for change in changes if change.keeps_content)
+        self._late = [it for it in self._replacements if it.path.startswith(reowned)]
+        _tidy(self._directories | (_directories_of(sets) if config.cluster.may_lead else set()))
         with ExitStack() as undo:
-            # A directory's new mode may be all that protects a key which is staged in it.
-            for change in changes:
-                if change.old and change.new and change.keeps_content:
-                    path = Path(change.path)
-                    with failing_as(path, "replaced"):
-                        undo.callback(
-                            _own, path, Tree(change.old, *owners_of(change.path, change.old))
-                        )
-                        _own(path, change.new)
-            undo.callback(_tidy, directories)
-            for change in replacements:
-                with failing_as(change.path, "written"):
-                    _stage(change, syncs=syncs)
-            if not syncs:
-                _sync_file_systems(replacements)
-            for change in replacements:
-                with failing_as(change.path, "replaced"):
-                    _swap(change, undo, syncs=syncs)
-            if not syncs:
-                _sync_file_systems(replacements)
+            undo.callback(self.discard)
+            self._write([it for it in self._replacements if not it.path.startswith(reowned)])
             undo.pop_all()
-    except OSError as error:  # Only the undoing raises this.
-        raise Permission(
-            f"the services' files are half installed: {error.strerror}",
-            changed=True,
-            hint="repair the disk, and install them again",
-        ) from None
-    finally:
-        _tidy(directories)
-    return [change.path for change in changes]
+
+    def _write(self, changes: Sequence[Change]) -> None:
+        for change in changes:
+            with failing_as(change.path, "written"):
+                _stage(change, syncs=self._syncs)
+        if not self._syncs:
+            _sync_file_systems(changes)
+
+    def swap(self) -> list[str]:
+        """Make all changes or none, and return the changed paths. Raises NefiaError."""
+        try:
+            with ExitStack() as undo:
+                for change in self._changes:
+                    if change.old and change.new and change.keeps_content:
+                        with failing_as(change.path, "replaced"):
+                            old = Tree(change.old, *owners_of(change.path, change.old))
+                            undo.callback(_own, Path(change.path), old)
+                            _own(Path(change.path), change.new)
+                undo.callback(self.discard)
+                self._write(self._late)
+                for change in self._replacements:
+                    with failing_as(change.path, "replaced"):
+                        _swap(change, undo, syncs=self._syncs)
+                if not self._syncs:
+                    _sync_file_systems(self._replacements)
+                undo.pop_all()
+        except OSError as error:  # Only the undoing raises this.
+            raise Permission(
+                f"the services' files are half installed: {error.strerror}",
+                changed=True,
+                hint="repair the disk, and install them again",
+            ) from None
+        finally:
+            self.discard()
+        return [change.path for change in self._changes]
+
+    def discard(self) -> None:
+        _tidy(self._directories)
 
 
 def overwritten(config: Config, sets: Sequence[FileSet]) -> dict[str, Content]:

@@ -8,43 +8,144 @@ change nothing.
 """
 
 import os
+from collections.abc import Iterable
+from contextlib import ExitStack
+from pathlib import Path
 
-from attrs import evolve
+from attrs import define, evolve
 
-from nefia.config.files import writer
+from nefia.base.errors import Conflict, NefiaError
+from nefia.config.files import reading, writer
 from nefia.config.files.data import refuse
-from nefia.config.files.sets import contents_of
+from nefia.config.files.sets import Entry, FileSet, contents_of, entries_of
+from nefia.config.files.users import lineage
+from nefia.config.loader import services_in_text
 from nefia.config.push.bundle import Bundle, digest_of
 from nefia.config.push.changes import describe
 from nefia.config.push.history import History
 from nefia.config.push.plan import PushPlan
 from nefia.config.push.store import Version
 from nefia.config.schema.top_level import Config
+from nefia.config.service_files import current_text
 from nefia.state.records import Statement
 
 
-def install(
-    config: Config, history: History, statement: Statement, data: bytes, now_s: int
-) -> None:
-    """Write the files, unless they are invalid here: the daemon would not start again.
+class Installation:
+    """One version on its way onto this node's disk: `stage`, and then `swap` or `discard`.
 
-    It can be repeated after any failure. Raises NefiaError.
+    It can be repeated after any failure. All methods but `hang_up` block, and raise NefiaError.
     """
-    store = history.store
-    version = Version(statement.version, statement.body)
-    store.finish()  # Complete an interrupted installation before any file is compared.
-    history.add_pushed(statement)
-    if store.installed() != version:
-        bundle = Bundle.decode(data)
-        plan = PushPlan.of(config, bundle)
-        plan.writes(config)  # This writes nothing, but raises if a write would be refused.
+
+    def __init__(
+        self, config: Config, history: History, statement: Statement, data: bytes, now_s: int
+    ) -> None:
+        self.config = config
+        self.version = Version(statement.version, statement.body)
+        self.services = config.services
+        """The services of the new version. This and the next three are known after `stage`."""
+        self.changed: set[str] = set()
+        """The entries of `files:` that change."""
+        self.changed_sets: set[str] = set()
+        """The services that bring those entries."""
+        self.replaced: set[str] = set()
+        """The real paths of the other files that change."""
+        self._history = history
+        self._statement = statement
+        self._data = data
+        self._now_s = now_s
+        self._staged: _Staged | None = None
+
+    def stage(self) -> None:
+        """Write the files under hidden names, unless they are invalid here.
+
+        With invalid files the daemon would not start again.
+        """
+        self.discard()
+        config = self.config
+        store = self._history.store
+        store.finish()  # Complete an interrupted installation before any file is compared.
+        self._history.add_pushed(self._statement)
+        if store.installed() == self.version:
+            return
+        text = current_text(config)
+        plan = PushPlan.of(config, Bundle.decode(self._data))
+        writes = plan.writes(config)
         plan.validate(config)
         refuse(plan.data(config))
-        keep_overwritten(config, history, plan, version, now_s)
+        keep_overwritten(config, self._history, plan, self.version, self._now_s)
+        found = _entries_at(config, plan)
+        self._note_changes(plan, found, writes)
+        store.stage(self.version, writes)
+        self._staged = _Staged(text, plan, found)
         if plan.file_sets:
-            writer.submit(config, history.cluster_id, statement, data, is_check=False)
-            plan = PushPlan.of(config, bundle)  # nefia.yaml may have been edited meanwhile.
-        store.install(version, plan.writes(config))
+            with ExitStack() as undo:
+                undo.callback(self.discard)
+                cluster_id = self._history.cluster_id
+                self._staged.sets = writer.stage(config, cluster_id, self._statement, self._data)
+                undo.pop_all()
+        if text != current_text(config):  # The validators take their time.
+            self.discard()
+            raise Conflict(f"{config.path} was edited during the installation")
+
+    def _note_changes(
+        self, plan: PushPlan, found: dict[str, Entry], writes: Iterable[Path]
+    ) -> None:
+        self.services = services_in_text(self.config, plan.text)
+        self.replaced = {*map(str, writes)}
+        coming = entries_of(plan.file_sets)
+        self.changed = {path for path in found | coming if found.get(path) != coming.get(path)}
+        tops = {top for path in self.changed for top in lineage(path)}
+        self.changed_sets = {it.service for it in plan.file_sets if not tops.isdisjoint(it.paths)}
+
+    def is_up_to_date(self) -> bool:
+        """Return whether the files are staged, and the disk is as it was then."""
+        staged = self._staged
+        if staged is None or staged.text != current_text(self.config):
+            return False
+        return staged.found == _entries_at(self.config, staged.plan)
+
+    def swap(self) -> None:
+        """Put the files in place. If the error's `changed` is False, all old files stay."""
+        if (staged := self._staged) is None:
+            assert self._history.store.installed() == self.version
+            return
+        if staged.sets:
+            staged.sets.swap()
+        self._staged = None
+        try:
+            self._history.store.swap()
+        except NefiaError as error:
+            error.changed = True
+            raise
+
+    def discard(self) -> None:
+        if staged := self._staged:
+            self._staged = None
+            self._history.store.discard(map(Path, self.replaced))
+            if staged.sets:
+                staged.sets.discard()
+
+    def hang_up(self) -> None:
+        """Let the writer end, if it still waits."""
+        if (staged := self._staged) and staged.sets:
+            staged.sets.hang_up()
+
+
+@define
+class _Staged:
+    text: str
+    """The text of nefia.yaml into which the plan has merged the services."""
+    plan: PushPlan
+    found: dict[str, Entry]
+    """What the disk had in the place of the plan's `files:`."""
+    sets: writer.StagedFiles | None = None
+
+
+def _entries_at(config: Config, plan: PushPlan) -> dict[str, Entry]:
+    """Return what this node has at the paths that the plan would write or delete."""
+    paths = [path for each in plan.file_sets for path in each.paths if path in each.entries]
+    sets = [FileSet("", (*dict.fromkeys([*paths, *plan.absent_files()]),), {})]
+    return entries_of(reading.current(config, sets))
 
 
 def keep_overwritten(

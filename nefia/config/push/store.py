@@ -13,7 +13,7 @@ Beside each bundle that belongs to the history is a small file that describes it
 import json
 import os
 import shutil
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -31,6 +31,7 @@ from nefia.tls.keystore import write_file
 # These files have no field for their format's version, so a new format needs a new file name.
 INSTALLED = "installed.json"
 JOURNAL = "journal.json"
+STAGED_JOURNAL = "journal.staged"
 PENDING = "pending.json"
 REPLACED = "replaced"
 """The directory in which nefia 0.2.0 has left the files that it last overwrote."""
@@ -170,19 +171,34 @@ class PushStore:
 
         Call `finish` before comparing files to choose them, since it may change any.
         """
+        self.stage(version, files)
+        self.swap()
+
+    def stage(self, version: Version, files: Mapping[Path, File]) -> None:
+        """Do all of `install` that needs room on the disk. `swap` or `discard` must follow."""
         self.finish()
+        record = {"version": version.number, "digest": version.digest.hex()}
         try:
             with _refusals():
                 for path, file in files.items():
                     file.write(_temporary(path))
+            self._put(STAGED_JOURNAL, json.dumps(record | {"paths": [*map(str, files)]}).encode())
         except Permission:
-            for path in files:
-                with suppress(OSError):
-                    _temporary(path).unlink()
+            self.discard(files)
             raise
-        record = {"version": version.number, "digest": version.digest.hex()}
-        self._put(JOURNAL, json.dumps(record | {"paths": [*map(str, files)]}).encode())
+
+    def swap(self) -> None:
+        with _refusals():
+            (self._directory / STAGED_JOURNAL).rename(self._directory / JOURNAL)
+            sync_directory(self._directory)
         self.finish()
+
+    def discard(self, paths: Iterable[Path]) -> None:
+        """Delete what `stage` has written, unless `swap` has begun."""
+        if not self.is_interrupted():
+            for path in (*map(_temporary, paths), self._directory / STAGED_JOURNAL):
+                with suppress(OSError):
+                    path.unlink()
 
     def is_interrupted(self) -> bool:
         """Return whether the files may be those of two versions, until `finish` succeeds."""

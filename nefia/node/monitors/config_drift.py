@@ -71,6 +71,8 @@ _OF_WITNESSES = "cluster."
 """A witness runs no services, so only its keys with this prefix count."""
 _SERVICE = re.compile(r"services\[\d+\]\.")
 _STAMP = "+"
+_OUTDATED = "~"
+"""Precedes the overall digest of a leader that has yet to switch to the pushed version."""
 
 _log = structlog.get_logger("nefia.node")
 
@@ -147,6 +149,7 @@ class DriftMonitor:
         """Set after the next reading of the files."""
         self._to_apply: set[str] = set()
         """What `apply_files` has named since the last reading began."""
+        self._is_outdated = False
         self._raw = dict(digests)
         self._files = AppliedFiles(_files_in(digests), saved or {})
         self._derive()
@@ -185,6 +188,16 @@ class DriftMonitor:
         self._files = AppliedFiles(_files_in(digests), saved={})
         self._files_wanted.set()  # The reader saves the version.
         self._publish()
+
+    def set_outdated(self, *, is_outdated: bool) -> None:
+        """Say whether this leader keeps the old version until its services have stopped.
+
+        The standbys have the new version by then. Nothing is compared with an outdated node, since
+        the difference is neither drift nor a reason to refuse a switchover.
+        """
+        if is_outdated != self._is_outdated:
+            self._is_outdated = is_outdated
+            self._publish()
 
     def update_files(self, files: Mapping[str, str], applied: Iterable[str] = ()) -> None:
         """Replace the digests that `file_digests` makes, of which those in `applied` are no edits.
@@ -235,7 +248,7 @@ class DriftMonitor:
             overall += _STAMP + _keyed(repr(stamped), self._key)
         if self._machine:
             overall += f"/{self._machine}"
-        self.digest = overall
+        self.digest = _OUTDATED + overall if self._is_outdated else overall
 
     def applied_files(self) -> Mapping[str, str]:
         """Return the digests of the files in this node's version, if the files are watched."""
@@ -295,7 +308,7 @@ class DriftMonitor:
         A member that does not answer counts as it was last known.
         """
         found: dict[str, list[str]] = {peer: [] for peer in peers}
-        if not self._scripts:
+        if self._is_outdated or not self._scripts:
             return found
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._reread_scripts)
@@ -312,6 +325,8 @@ class DriftMonitor:
 
     async def other_files_on(self, peer: str) -> list[str]:
         """Like `other_scripts_on`, for one member, and with the `files:` of its version too."""
+        if self._is_outdated:
+            return []
         found = await self.other_scripts_on([peer])
         _, theirs = self._known.get(peer, ("", Manifest({})))
         for key in _files_in(self._raw):
@@ -404,6 +419,8 @@ class DriftMonitor:
         pair = node_id, health.leader_id
         digests = [*map(self._digest_of, pair)]
         if not all(digests) or digests[0] == digests[1]:
+            return []
+        if any(digest.startswith(_OUTDATED) for digest in digests):
             return []
         of_member, of_leader = map(self._manifest_of, pair)
         if of_member is None or of_leader is None:

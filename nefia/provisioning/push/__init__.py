@@ -10,7 +10,8 @@ insists. A rollback is a push of a kept bundle. Then (`sender`):
 3. **Commit.** Once so many servers have it that every majority includes one, the statement goes
    into the log (`nefia.provisioning.statements`). The push no longer depends on its sender.
 4. **Install.** Each member sees the statement, fetches the bundle from any other if it lacks it,
-   writes the files and reloads (`receiver`). Until then it starts no service.
+   writes the files and reloads (`receiver`). Until then it starts no service. The leader first
+   stops the services that restart for those files (`installer`).
 5. **Try.** The leader watches the services that the version has changed. If one fails, it commits
    a rollback that the command has signed and had stored with the push (`trials`, `judge`).
 

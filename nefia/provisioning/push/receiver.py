@@ -3,7 +3,8 @@
 `nefia config push` commits a *statement* to the log: a version's number and digest, signed by the
 operator. This node *accepts* the statement once it has verified the signature. It then fetches the
 *bundle* with the files, writes them and reloads. The version is then *in force*. Until then, this
-node starts no service.
+node starts no service. The exception is a leader that waits for its services before it changes
+their files (`installer`).
 """
 
 from collections.abc import Awaitable, Callable, Collection
@@ -32,7 +33,7 @@ from nefia.config.push import amendments, local_changes, uncopied
 from nefia.config.push.bundle import KIND, Bundle, check_audience
 from nefia.config.push.changes import describe
 from nefia.config.push.draft import data_after_rollback
-from nefia.config.push.installation import install, left_out_by_rollback, stored_plan
+from nefia.config.push.installation import Installation, left_out_by_rollback, stored_plan
 from nefia.config.push.loaded import Loaded
 from nefia.config.push.plan import PushPlan
 from nefia.config.push.store import Version
@@ -42,6 +43,7 @@ from nefia.provisioning.clocks_and_io import Surroundings
 from nefia.provisioning.push import messages
 from nefia.provisioning.push.bundles import Bundles
 from nefia.provisioning.push.collector import Collector
+from nefia.provisioning.push.installer import Installer
 from nefia.provisioning.push.messages import (
     Answer,
     Await,
@@ -114,9 +116,10 @@ class Receiver:
         self.problem = ""
         """Why the last attempt to catch up has failed."""
         self._attempted = trio.Event()
-        """Set and replaced after each such attempt."""
+        """Set and replaced after each such attempt, and when one begins a long wait."""
         self.is_installing = False
         """True while fetched files are being verified, validated, written and loaded."""
+        self._installer: Installer | None = None
         self._has_started = False
         self.loaded = Loaded()
         self.collector = Collector(
@@ -138,6 +141,8 @@ class Receiver:
             return error.message
         if not wanted.number or wanted == self.in_force or not self._node().may_lead:
             return ""
+        if self._installer and self._installer.is_waiting:
+            return ""
         problem = f": {self.problem}" if self.problem else ""
         return f"it lacks version {wanted.number} of the pushed configuration{problem}"
 
@@ -147,6 +152,8 @@ class Receiver:
         return self.versions() is not None and not (self.problem or is_refused)
 
     def why_not_installed(self) -> str:
+        if self._installer and self._installer.is_waiting:
+            return "it installs that version once its jobs have ended and its services have stopped"
         refused = "; ".join(each.fact() for each in self._statements.warnings())
         return self.problem or refused or "it has not caught up yet"
 
@@ -170,6 +177,7 @@ class Receiver:
             while not node.cluster_id:  # The statements from `join` count once the node is added.
                 await node.replica.changed.wait()
             if node.may_lead:
+                self._installer = Installer(self._outside, self.bundles, node, self._wake_waiters)
                 await self._update_record(node)
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self.collector.run)
@@ -206,12 +214,15 @@ class Receiver:
                 pause = min(2 * pause, MAX_RETRY_SECONDS)
 
     async def _catch_up(self, statement: Statement) -> bool:
+        """Make one attempt, and return whether the next need not wait."""
         version = version_of(statement)
 
         def release() -> None:
             """Let services start, before the running services have reread their files."""
             self.in_force = version
             self.problem = ""
+            assert self._installer is not None
+            self._installer.release()
 
         # To verify and to note large files takes seconds, for which a leader must not step down.
         self.is_installing = True
@@ -229,13 +240,21 @@ class Receiver:
                 _log.warning("push_not_installed", version=version.number, reason=problem)
             self.problem = problem
         else:
-            _log.info("push_installed", version=version.number)
-            self.collector.wake()
+            if self.in_force == version:
+                _log.info("push_installed", version=version.number)
+                self.collector.wake()
         finally:
             self.is_installing = False
+        self._wake_waiters()
+        return not self.problem
+
+    def _wake_waiters(self) -> None:
         self._attempted.set()
         self._attempted = trio.Event()
-        return not self.problem
+
+    async def _until_superseded(self, statement: Statement) -> None:
+        while self._statements.accepted(KIND) == statement:
+            await self._statements.wait_for_change()
 
     async def _obtain(self, version: Version) -> bytes:
         servers = filter(self.bundles.may_lead, self.bundles.connected())
@@ -250,10 +269,14 @@ class Receiver:
         on_disk = self.bundles.on_disk
         files = await on_disk(self._amended_files, data)
         if files is None:
-            await on_disk(install, self._config(), history, statement, data, now_s)
-            await on_disk(history.prune, last_good)
+            assert self._installer is not None
+            installation = Installation(self._config(), history, statement, data, now_s)
+            superseded = partial(self._until_superseded, statement)
+            if not await self._installer.install(installation, superseded):
+                return
             if not await self._reload(release):
                 raise InvalidConfiguration("nefia.yaml was not reloaded; run nefia config check")
+            await on_disk(history.prune, last_good)
             await self.note_reload(is_pushed=True)
         else:
             await on_disk(amendments.install, self._config(), history, statement, files, now_s)
@@ -317,9 +340,7 @@ class Receiver:
         if why := await why_new_units_cannot_run(config, pushed):
             raise InvalidConfiguration(why)
         if plan.file_sets:
-            await self._outside.in_thread(
-                partial(writer.submit, config, cluster_id, statement, data, is_check=True)
-            )
+            await self._outside.in_thread(writer.check, config, cluster_id, statement, data)
         return Answer(lines=tuple(lines))
 
     async def _check_amendment(self, data: bytes, files: dict[Path, File]) -> Answer:
@@ -434,10 +455,17 @@ class Receiver:
             # The number alone is not enough, since it may come from an earlier cluster.
             return self.in_force == self.wanted() and self.in_force.number >= number
 
+        def is_only_waiting() -> bool:
+            """The rest is a part of the version's trial, which the command follows."""
+            is_waiting = self._installer is not None and self._installer.is_waiting_long
+            return is_waiting and self.wanted().number == number
+
         for seconds in (AWAIT_SECONDS, VALIDATION_SECONDS):
             with self._outside.move_on_after(seconds):
                 # The version counts only once the services have seen their new files.
                 while self._node().may_lead and (self.is_installing or not is_in_force()):
+                    if is_only_waiting():
+                        break
                     await self._attempted.wait()
                 return Answer(is_witness=not self._node().may_lead)
             if self.problem or not self.is_installing:
@@ -454,6 +482,6 @@ class Receiver:
         if not self._node().may_lead:
             return Answer(is_witness=True)
         is_loaded = await self.bundles.on_disk(self.loaded.is_on_disk, self._config())
-        if self.why_behind() or not is_loaded:
+        if self.in_force != self.wanted() or not is_loaded:
             raise Conflict("it has not loaded its files")
         return Answer()

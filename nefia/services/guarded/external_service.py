@@ -277,9 +277,15 @@ class ExternalService[C: ServiceConfig]:
     def fence(self) -> None:
         self._guard.send(Fence(self.config.name))
 
-    def adopt(self, config: ServiceConfig) -> bool:
+    def can_adopt(self, config: ServiceConfig) -> bool:
         """`refresh` finds out whether other `files` make a difference."""
-        if evolve(config, files=self.config.files, validate=self.config.validate) != self.config:
+        return evolve(config, files=self.config.files, validate=self.config.validate) == self.config
+
+    async def restarts_for_files(self) -> bool:
+        return self.runs_scripts
+
+    def adopt(self, config: ServiceConfig) -> bool:
+        if not self.can_adopt(config):
             return False
         self.config = cast(C, config)
         self._intended = None
@@ -504,8 +510,14 @@ class UnitService(ExternalService[SystemdConfig]):
         return not self._is_outdated and await self.has_its_files()
 
     async def would_reload(self) -> bool:
-        if not self.config.reload or await self._is_up_to_date():
-            return False
+        return self.config.reload and not await self._is_up_to_date() and await self._can_reload()
+
+    async def restarts_for_files(self) -> bool:
+        with suppress(ServiceFailed):  # If systemd does not answer, the unit is left running.
+            return not (self.config.reload and await self._can_reload())
+        return False
+
+    async def _can_reload(self) -> bool:
         [shown] = await systemd_units.show([self.config.unit], "CanReload")
         return shown["CanReload"] == "yes"
 
