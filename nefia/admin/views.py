@@ -11,6 +11,7 @@ from nefia.api.parameters import json_bytes
 from nefia.api.watch import NodeEvent
 from nefia.base.text import format_instant
 from nefia.state.limits import MAX_ANSWER_BYTES
+from nefia.state.queue.facts import ending_of, schedule_of
 from nefia.state.records import Detached, QueueRates, QueueStats, Session, Task
 from nefia.state.watch_events import WatchEvent
 
@@ -77,6 +78,8 @@ class Views:
             instants[task.created_ms],
             instants[task.updated_ms],
             instants[task.finished_ms] if task.finished_ms else None,
+            schedule_of(task),
+            ending_of(task),
         )
         return shown
 

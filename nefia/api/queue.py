@@ -3,12 +3,14 @@
 Limits on the state, such as the length of a host name, are checked by `nefia.state`.
 """
 
+import json
 from dataclasses import dataclass, fields, replace
 from typing import TYPE_CHECKING, Annotated, Any, Literal, Self, TypeAlias
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from nefia.api.action import Change, Done, Params, Read, ReadResult
+from nefia.api.task_facts import RETRY_OF, Ending, derived_ending, derived_schedule
 from nefia.api.values import (
     DEFAULT_PAGE_RECORDS,
     MAX_CLAIM_TASKS,
@@ -23,16 +25,12 @@ from nefia.api.values import (
 )
 from nefia.base.errors import InvalidArgument
 
-# Log entries depend on the first four, so only a new feature level could change them.
+# Log entries depend on the first three, so only a new feature level could change them.
 DEFAULT_QUEUE = "default"
-RETRY_OF = "/retry-of-"
-"""Follows the key of a period in the key of a copy that `queue retry --failed` has pushed."""
 RUN_PAYLOAD = b'""'
 """The payload of a run of a service's `schedule`. As under cron, the job's stdin is empty."""
 OWN_QUEUE_PREFIX = "_"
 """Marks nefia's internal queues. A request sees such a queue only if it names it."""
-DROPPED = "the result was dropped, since the state was full"
-"""Stands for a result for which a state below feature level 12 had no room."""
 DEFAULT_MAX_ATTEMPTS = 3
 OUTBOX_QUEUE = f"{OWN_QUEUE_PREFIX}reactor"
 """Holds the Reactor's alerts and commands."""
@@ -85,34 +83,8 @@ def key_of_copy(key: str, task_id: str) -> str:
     return f"{period}{RETRY_OF}{task_id}".removeprefix("/")
 
 
-def lease_expiry(worker: str) -> str:
-    """Return the error of an attempt whose worker has vanished. Log entries depend on its text."""
-    return f'The lease of worker "{worker}" has expired.'
-
-
-def is_lease_expiry(error: str) -> bool:
-    return error == lease_expiry(error.partition('"')[2].rpartition('"')[0])
-
-
-NOT_BEGUN = "; the command has not begun"
-"""Ends the first line of the error if `queue work --ssh` has not sent the command to its host. Log
-entries depend on its text."""
-
-
 KEY_IS_TAKEN = "Give each task its own key."
 """Ends the refusal of a push whose key stands for another task. Log entries depend on its text."""
-
-
-def has_not_begun(error: str) -> bool:
-    return error.partition("\n")[0].endswith(NOT_BEGUN)
-
-
-def schedule_in(key: str) -> str:
-    """Return what tells a failed task from another with its payload. Log entries depend on this.
-
-    `queue push --period` makes keys of the form SCHEDULE@PERIOD.
-    """
-    return key.partition("@")[0] if "@" in key else ""
 
 
 # Results.
@@ -153,11 +125,25 @@ class Task:
     updated_at: str
     finished_at: str | None
     """The time at which the task became done, dead or cancelled. Null before that."""
+    schedule: str | None = None
+    """The schedule whose run this task is, or empty. Only a push with a `period` and a service's
+    `schedule` make runs."""
+    ending: str | None = None
+    """How the last attempt has ended: `succeeded`, `failed`, `not_begun` or `unknown`. Empty if
+    none has."""
+
+    def __post_init__(self) -> None:
+        """A daemon of 0.11.0 states neither fact. So both are text in every task."""
+        if self.schedule is None:
+            object.__setattr__(self, "schedule", derived_schedule(self.key))
+        if self.ending is None:
+            result = json.dumps(self.result, default=repr).encode()
+            object.__setattr__(self, "ending", derived_ending(self.state, result, self.error).value)
 
     @classmethod
     def from_json(cls, task: dict[str, Any]) -> Self:
         """Build a task from an answer of the admin API. Fields of newer daemons are ignored."""
-        return cls(**{field.name: task[field.name] for field in fields(cls)})
+        return cls(**{it.name: task[it.name] for it in fields(cls) if it.name in task})
 
 
 def evicted_success(task: Task | str, now: str) -> Task:
@@ -194,6 +180,7 @@ def evicted_success(task: Task | str, now: str) -> Task:
         error="",
         updated_at=now,
         finished_at=now,
+        ending=Ending.SUCCEEDED.value,
     )
 
 
@@ -544,6 +531,9 @@ class QueueAck(Change[OneTask]):
     error: str = ""
     """Why the real result is not stored, if `result` only describes it. It becomes the task's
     `error`. Below feature level 12 it is ignored."""
+    ending: Literal["", "succeeded", "failed", "unknown"] = ""
+    """How the work has ended. By default it has succeeded, unless `result` is that of a command of
+    `nefia queue work` that has not. Below feature level 13 it is ignored."""
 
 
 class QueueFail(Change[OneTask]):
@@ -556,6 +546,9 @@ class QueueFail(Change[OneTask]):
     """Why the task failed."""
     retry_after: Duration | None = None
     """The delay before the next attempt. By default it grows from 10 s to minutes."""
+    ending: Literal["", "failed", "not_begun", "unknown"] = ""
+    """How the attempt has ended, which by default is `failed`. An attempt that was interrupted is
+    `unknown`. Below feature level 13 it is ignored."""
 
 
 class Report(Params):
@@ -573,6 +566,8 @@ class Report(Params):
     For `done`, as in `queue_ack`."""
     retry_after: Duration | None = None
     """For `failed`, as in `queue_fail`. From feature level 12 on, it delays a `returned` task."""
+    ending: Literal["", "succeeded", "failed", "not_begun", "unknown"] = ""
+    """For `done`, as in `queue_ack`. For `failed`, as in `queue_fail`."""
 
 
 class QueueExchange(Claim[Exchanged]):

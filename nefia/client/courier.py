@@ -6,7 +6,7 @@ is harmless (`state.exchange`), so neither ever waits for the other's request.
 
 Below feature level 11 the daemon has no `queue_exchange`. The worker then claims one task at a
 time, and reports it by itself. A daemon below feature level 12 knows neither `in_order` nor
-`detaches`, and is asked without them.
+`detaches`, and is asked without them. One below level 13 is asked without the reports' `ending`.
 """
 
 import logging
@@ -19,11 +19,12 @@ from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from itertools import islice
-from typing import Self
+from typing import Any, Self
 
 from msgspec.structs import replace
 
 from nefia.api import queue as api
+from nefia.api.action import Request
 from nefia.api.values import MAX_CLAIM_TASKS
 from nefia.base.errors import (
     AddressUnavailable,
@@ -61,7 +62,6 @@ _NO_EXCHANGE = (UnknownAction, NewerFormat)
 _BATCH_IS_REFUSED = (InvalidArgument, TooLarge, Internal, *_NO_EXCHANGE)
 """The reports are then sent in halves, which finds the report that is to blame."""
 
-_change = blocking(Client._change)
 _retried = blocking(Client._retried)
 _log = logging.getLogger("nefia.worker")
 
@@ -204,7 +204,7 @@ class Courier:
         return self._claimed(replace(request, in_order=False, detaches=False))
 
     def _claimed[T](self, claim: api.Claim[T]) -> T:
-        ask = partial(_change, self._client, claim, new_request_id(), claim.wait_ms / 1000)
+        ask = partial(self._send, claim, new_request_id(), claim.wait_ms / 1000)
         return self._retry(ask, lambda: not self._is_stopping())
 
     def _hold(self, tasks: Sequence[api.Task], asked_at: float) -> None:
@@ -249,6 +249,17 @@ class Courier:
 
     # Both threads.
 
+    def _send[T](self, request: Request[T], request_id: str | None = None, wait: float = 0) -> T:
+        """A daemon or a leader of 0.11.0 takes an ending for an unknown parameter."""
+        try:
+            answer: T = _retried(self._client, request, request_id, wait)
+        except InvalidArgument:
+            plain = _without_endings(request)
+            if plain == request:
+                raise
+            answer = _retried(self._client, plain, request_id, wait)
+        return answer
+
     def _may_exchange(self, finished: Sequence[Held]) -> bool:
         """An exchange takes a late result. `queue_ack` does not, so abandoned work runs again."""
         return self._can_exchange and not any(held.may_have_given_up for held in finished)
@@ -287,7 +298,7 @@ class Courier:
 
     def _send_together(self, finished: Sequence[Held]) -> None:
         request = replace(self._wanted, reports=_reports(finished), in_order=False, detaches=False)
-        self._settle(finished, _retried(self._client, request))
+        self._settle(finished, self._send(request))
 
     def _send_alone(self, held: Held) -> None:
         if self._may_exchange([held]):
@@ -297,16 +308,18 @@ class Courier:
         (report,) = _reports([held])
         request_id = f"{self._slot}-{report.token}"
         if report.outcome == "done":
-            ack = api.QueueAck(report.id, report.token, report.result)
+            ack = replace(
+                api.QueueAck(report.id, report.token, report.result), ending=report.ending
+            )
             try:
-                _change(self._client, replace(ack, error=report.error), request_id)
+                self._send(replace(ack, error=report.error), request_id)
             except InvalidArgument:
                 if not report.error:
                     raise
-                _change(self._client, ack, request_id)  # A daemon of 0.10.0 lacks that parameter.
+                self._send(ack, request_id)  # A daemon of 0.10.0 lacks that parameter.
         elif report.outcome == "failed":
             failure = api.QueueFail(report.id, report.token, report.error, report.retry_after)
-            _change(self._client, failure, request_id)
+            self._send(replace(failure, ending=report.ending), request_id)
         self._settle([held], api.Exchanged([], []))
 
     def _settle(self, finished: Sequence[Held], answer: api.Exchanged) -> None:
@@ -371,6 +384,14 @@ class Courier:
 
 def _reports(finished: Sequence[Held]) -> tuple[api.Report, ...]:
     return tuple([held.outcome.report for held in finished if held.outcome])
+
+
+def _without_endings(request: object) -> Any:
+    if isinstance(request, api.QueueExchange):
+        return replace(request, reports=tuple(replace(it, ending="") for it in request.reports))
+    if isinstance(request, api.QueueAck | api.QueueFail):
+        return replace(request, ending="")
+    return request
 
 
 def _side_by_side[T](ask: Callable[[T], None], arguments: Sequence[T]) -> None:

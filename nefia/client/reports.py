@@ -11,7 +11,8 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from nefia.api.queue import DROPPED, Report, Task
+from nefia.api.queue import Report, Task
+from nefia.api.task_facts import DROPPED, Ending
 from nefia.api.values import Json
 from nefia.base.errors import InvalidArgument, NefiaError
 from nefia.client.calls import duration_of
@@ -30,11 +31,18 @@ class AttemptFailed(Exception):
     `short_error` is stored instead if the state has no room for the error.
     """
 
-    def __init__(self, error: str, retry_after: float | None = None, short_error: str = "") -> None:
+    def __init__(
+        self,
+        error: str,
+        retry_after: float | None = None,
+        short_error: str = "",
+        ending: Ending = Ending.FAILED,
+    ) -> None:
         super().__init__(error)
         self.error = error
         self.retry_after = retry_after
         self.short_error = short_error
+        self.ending = ending
 
 
 class AttemptPostponed(AttemptFailed):
@@ -43,10 +51,11 @@ class AttemptPostponed(AttemptFailed):
 
 @dataclass(frozen=True)
 class ShortenableResult:
-    """A result of `do`, with a short form that is stored if the state has no room for it."""
+    """A result of `do`, with its ending, and a short form for a state that has no room for it."""
 
     whole: object
     short: object
+    ending: Ending = Ending.SUCCEEDED
 
 
 @dataclass
@@ -59,8 +68,11 @@ class Outcome:
     @classmethod
     def done(cls, task: Task, result: object) -> Outcome:
         if isinstance(result, ShortenableResult):
-            return cls(_done(task, result.whole), _done(task, result.short))
-        return cls(_done(task, result))
+            ending = result.ending
+            return cls(_done(task, result.whole, ending), _done(task, result.short, ending))
+        if result is None:  # It can only mean success, and the report stays as short as possible.
+            return cls(Report(task.id, task.token))
+        return cls(_done(task, result, Ending.SUCCEEDED))
 
     @classmethod
     def failed(cls, task: Task, failure: AttemptFailed) -> Outcome:
@@ -69,6 +81,8 @@ class Outcome:
             report.retry_after = duration_of("retry_after", failure.retry_after)
         if isinstance(failure, AttemptPostponed):
             report.outcome = "returned"
+        else:
+            report = replace(report, ending=failure.ending.value)
         short = replace(report, error=failure.short_error) if failure.short_error else None
         return cls(report, short)
 
@@ -93,9 +107,9 @@ class Outcome:
         return Outcome(_with_substitute(self.report, result, refusal), self.short)
 
 
-def _done(task: Task, result: object) -> Report:
+def _done(task: Task, result: object, ending: Ending) -> Report:
     try:
-        return Report(task.id, task.token, result=Json.of(result))
+        return Report(task.id, task.token, result=Json.of(result), ending=ending.value)
     except InvalidArgument as refusal:
         return _with_substitute(Report(task.id, task.token), result, refusal)
 

@@ -12,6 +12,7 @@ from typing import Any, Literal
 from msgspec.structs import replace
 
 from nefia.api.queue import QueueExchange
+from nefia.api.task_facts import Ending
 from nefia.base.errors import InvalidArgument
 from nefia.client.calls import default_worker_name, duration_of
 from nefia.client.courier import Courier
@@ -87,7 +88,7 @@ def failed(task: Task, error: BaseException) -> Outcome:
 
 def interrupted(task: Task, error: BaseException) -> Outcome:
     """The task is not to blame, so another worker may take it at once."""
-    return Outcome.failed(task, AttemptFailed(error_text(error), 0))
+    return Outcome.failed(task, AttemptFailed(error_text(error), 0, ending=Ending.UNKNOWN))
 
 
 class Worker(BaseWorker):

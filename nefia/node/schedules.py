@@ -10,13 +10,14 @@ from functools import lru_cache
 from itertools import islice
 
 import trio
-from attrs import frozen
+from attrs import evolve, frozen
 
 from nefia.api.queue import time_of_run
 from nefia.api.remarks.tasks import JobMissed, ScheduleHeldUp
 from nefia.api.services import LastRun, ScheduleStatus
 from nefia.base.clock import NodeClock, tick
 from nefia.base.errors import NefiaError
+from nefia.base.feature_levels import LEVEL_OF_0_12
 from nefia.base.timetable import Timetable
 from nefia.config import ServiceConfig
 from nefia.config.schema.top_level import MAX_SERVICES
@@ -46,6 +47,8 @@ class Job:
     service: str
     timetable: Timetable
     max_attempts: int
+    repeats_failures: bool = True
+    """If False, only a run that was interrupted is tried again."""
 
 
 def next_change(job: Job, known: Schedule | None, now: int) -> BeginSchedule | PushRun | None:
@@ -53,7 +56,9 @@ def next_change(job: Job, known: Schedule | None, now: int) -> BeginSchedule | P
     timetable = job.timetable
     is_new = known is None or known.timetable != str(timetable)
     if known is None or is_new or now < known.since_s - SET_BACK_SECONDS:
-        return BeginSchedule(job.service, str(timetable), now)
+        return BeginSchedule(job.service, str(timetable), now, job.repeats_failures)
+    if known.repeats_failures != job.repeats_failures:  # The schedule goes on from where it is.
+        return BeginSchedule(job.service, known.timetable, known.since_s, job.repeats_failures)
     since = known.since_s
     if since < known.run_s < now - ON_TIME_SECONDS:
         since = known.run_s  # The clocks were wrong for a while. This run needs no making up.
@@ -101,9 +106,10 @@ class Scheduler:
     def configure(self, services: Sequence[ServiceConfig]) -> None:
         self._jobs = {}
         for each in services:
-            if each.cron:
-                cron, zone, max_attempts = each.cron
-                self._jobs[each.name] = Job(each.name, Timetable(cron, zone), max_attempts)
+            if cron := each.cron:
+                timetable = Timetable(cron.schedule, cron.zone)
+                job = Job(each.name, timetable, cron.max_attempts, cron.repeats_failures)
+                self._jobs[each.name] = job
         self._configured.set()
 
     @property
@@ -140,13 +146,19 @@ class Scheduler:
         for name, job in self._jobs.items():
             if now is None:
                 held_up[name] = NO_AGREED_TIME
-            elif change := next_change(job, self._known.get(name), int(now)):
+            elif change := next_change(self._as_possible(job), self._known.get(name), int(now)):
                 changes[name] = change
         outcomes = await self._replica.change_all([*changes.values()]) if changes else []
         for name, outcome in zip(changes, outcomes, strict=True):
             if isinstance(outcome, Refusal | NefiaError):
                 held_up[name] = outcome.message.removesuffix(".")
         return held_up
+
+    def _as_possible(self, job: Job) -> Job:
+        """A member of 0.11.0 repeats every run that fails."""
+        if self._replica.feature_level < LEVEL_OF_0_12:
+            return evolve(job, repeats_failures=True)
+        return job
 
     def _awaits_last_run(self, service: str) -> bool:
         run = self._replica.applier.machine.last_run(service)

@@ -44,6 +44,7 @@ from nefia.state.queue.detached import DetachedTasks
 from nefia.state.queue.index import timer_ms
 from nefia.state.queue.order import HostOrders
 from nefia.state.queue.schedules import Job, last_run, scheduled_jobs
+from nefia.state.queue.streaks import Streak
 from nefia.state.queue.tasks import Queue, interned
 from nefia.state.queue.unserved import Unserved, unserved_queues
 from nefia.state.records import (
@@ -321,6 +322,8 @@ class Machine:
             commands.AckAction: queue.ack_action,
             commands.AckWithLongResult: queue.ack,
             commands.AckWithSubstitute: queue.ack,
+            commands.AckWithEnding: queue.ack,
+            commands.FailWithEnding: fail_within_limit,
             commands.FailTask: fail_within_limit,
             commands.FailWithLongError: fail_within_limit,
             commands.PostponeTask: fail_within_limit,
@@ -801,6 +804,10 @@ class Machine:
         counts = {state: self._queue.index.bucket(name, "").count(state) for state in _FINISHED}
         counts[TaskState.DONE] += self._queue.spent.count(name)
         return name, max(counts, key=counts.__getitem__)
+
+    def streak_of(self, queue: str) -> Streak:
+        """Return the failures since the queue's last success, as far as this node has seen them."""
+        return self._queue.streaks.of(queue)
 
     def queue_rates(self, queue: str) -> QueueRates:
         """Return the recent throughput of a queue."""

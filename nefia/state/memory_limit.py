@@ -93,6 +93,8 @@ _PUTS = frozenset({PutValue, commands.PutValueInSlot})
 _LONG_TEXTS = frozenset({commands.AckWithLongResult, commands.FailWithLongError})
 _REPORTS = frozenset(
     {
+        commands.AckWithEnding,
+        commands.FailWithEnding,
         commands.AckTask,
         commands.AckWithLongResult,
         commands.AckWithSubstitute,
@@ -104,6 +106,7 @@ _REPORTS = frozenset(
 _ONGOING_WORK = frozenset(
     {
         *_LONG_TEXTS,
+        *_REPORTS,
         commands.ClaimTasks,
         commands.ClaimOldestTasks,
         commands.ClaimTasksV4,
@@ -112,11 +115,7 @@ _ONGOING_WORK = frozenset(
         commands.ClaimInOrder,
         commands.ExtendTask,
         commands.DetachTask,
-        commands.AckTask,
         commands.AckAction,
-        commands.AckWithSubstitute,
-        commands.FailTask,
-        commands.PostponeTask,
         commands.TouchSession,
     }
 )

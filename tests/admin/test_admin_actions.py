@@ -105,6 +105,8 @@ class TestQueue:
             "created_at": "2026-01-02T03:04:05.006Z",
             "updated_at": "2026-01-02T03:04:05.006Z",
             "finished_at": None,
+            "schedule": "",
+            "ending": "",
         }
         assert (await ask(node, "queue_push", payload=0, key="k"))["changed"] is False
         claimed = (await ask(node, "queue_claim", worker="w"))["task"]
@@ -475,6 +477,7 @@ async def test_a_record_takes_no_more_of_an_answer_than_it_counts(text: str) -> 
     most = 2**63 - 1
     task = replace(node.state.get_task("1"), number=most, token=most, error="\x01" + text)
     task = replace(task, lease_expires_ms=1, finished_ms=1, attempt=1000, max_attempts=1000)
+    task = replace(task, schedule=text, ending="succeeded")
     assert len(json_bytes(views.task(task))) < task.answer_bytes
     opened = await ask(node, "session_open", host=text, cwd=text, labels={text: text})
     assert len(json_bytes(opened)) < node.state.get_session(opened["session"]["id"]).answer_bytes

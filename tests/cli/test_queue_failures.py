@@ -5,10 +5,8 @@ from datetime import UTC, datetime
 
 import pytest
 
-from nefia.api.queue import lease_expiry
+from nefia.api.task_facts import DROPPED, OUTCOME_UNKNOWN, lease_expiry
 from nefia.base.errors import Conflict
-from nefia.cli.queue.result import OUTCOME_UNKNOWN
-from nefia.client.reports import DROPPED
 from tests.cli.fake_daemon import TASK, FakeDaemon, run
 
 
@@ -90,14 +88,16 @@ def test_a_success_whose_background_work_was_killed_is_marked(tmp_path):
 def test_the_failures_that_still_stand_are_listed(tmp_path):
     with daemon_with(tmp_path, FLEET):
         listed = json.loads(run("queue", "list", "--failed", "-o", "json").stdout)
-    assert listed == {"tasks": FLEET[1:4], "cursor": None}
+    endings = zip(FLEET[1:4], ("failed", "failed", "unknown"), strict=True)
+    tasks = [each | {"schedule": "", "ending": ending} for each, ending in endings]
+    assert listed == {"tasks": tasks, "cursor": None}
 
 
 def test_a_failure_whose_later_success_has_gone_does_not_run_again(tmp_path):
     tasks = [task(1, "a", "dead"), task(2, "a", exit_code=1), task(3, "b", exit_code=1)]
     with FakeDaemon(tmp_path, queue_list={"tasks": tasks, "cursor": None, "redone": ["2"]}):
         listed = json.loads(run("queue", "list", "--failed", "-o", "json").stdout)
-    assert listed["tasks"] == tasks[2:]
+    assert listed["tasks"] == [tasks[2] | {"schedule": "", "ending": "failed"}]
 
 
 def test_they_run_again_unless_they_may_have_succeeded(tmp_path):
@@ -141,7 +141,10 @@ def test_a_crash_or_a_dropped_result_repeats_no_reboot(tmp_path, unknown):
 
 
 def test_another_schedule_settles_nothing_and_a_copy_keeps_its_period(tmp_path):
-    tasks = [task(1, "", exit_code=1) | {"key": "backup@2026-03"}, task(2, "") | {"key": "poll@7"}]
+    tasks = [
+        task(1, "", exit_code=1) | {"key": "backup@2026-03"},
+        task(2, "") | {"key": "poll@2026-03"},
+    ]
     with daemon_with(tmp_path, tasks) as daemon:
         run("queue", "retry", "--failed", "--queue=fleet")
     assert changes(daemon) == [("", "backup@2026-03/retry-of-1")]

@@ -6,9 +6,9 @@ import time
 import pytest
 
 import nefia
+from nefia.api.task_facts import DROPPED
 from nefia.cli import framework
 from nefia.cli.queue import outcomes, unclaimed
-from nefia.client.reports import DROPPED
 from tests.cli.fake_daemon import TASK, FakeDaemon, run
 
 PUSHED = {"task": TASK, "changed": True}

@@ -11,11 +11,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from nefia.api.queue import has_not_begun, lease_expiry
+from nefia.api.task_facts import OUTCOME_UNKNOWN, Ending, ending_of_error, lease_expiry
 from nefia.cli.queue import host_command, host_shell, work
 from nefia.cli.queue.attempts import MAX_OUTPUT_BYTES
 from nefia.cli.queue.host_shell import Reply, ReplyReader
-from nefia.cli.queue.result import OUTCOME_UNKNOWN
 from nefia.client.reports import AttemptFailed, AttemptPostponed
 from tests.cli.fake_daemon import run as run_cli
 from tests.cli.jobs import AWKWARD, SHELLS
@@ -119,7 +118,7 @@ def test_nothing_runs_if_the_directory_cannot_be_entered(any_host):
 def test_a_task_that_is_no_command_runs_nothing(host, name, payload):
     with pytest.raises(AttemptFailed, match=r"host|payload") as raised:
         host.attempt(payload, host=name)
-    assert has_not_begun(raised.value.error)
+    assert raised.value.ending is ending_of_error(raised.value.error) is Ending.NOT_BEGUN
     assert not (host.directory / "logins").exists()
 
 
@@ -157,7 +156,7 @@ def test_facts_are_found_in_any_pieces():
 def test_a_host_that_has_not_answered_has_not_begun(host, ssh):
     with pytest.raises(AttemptFailed) as raised:
         host.run("echo >>begun", host.worker(ssh, retry_after=7))
-    assert has_not_begun(raised.value.error)
+    assert raised.value.ending is ending_of_error(raised.value.error) is Ending.NOT_BEGUN
     assert raised.value.retry_after == 7
 
 
@@ -165,7 +164,7 @@ def test_a_silent_host_never_gets_the_command(host, monkeypatch):
     monkeypatch.setattr(host_command, "GREETING_SECONDS", 0.2)
     with pytest.raises(AttemptFailed) as raised:
         host.run("reboot-now", host.worker('cat >>"$HOME/got"'))
-    assert has_not_begun(raised.value.error)
+    assert raised.value.ending is ending_of_error(raised.value.error) is Ending.NOT_BEGUN
     assert "reboot-now" not in (host.home / "got").read_text()
 
 
@@ -359,7 +358,7 @@ def test_a_cancelled_command_that_was_never_sent_does_not_begin(host):
     host.cancel()
     with pytest.raises(AttemptFailed) as raised:
         host.take_over().result()
-    assert has_not_begun(raised.value.error)
+    assert raised.value.ending is ending_of_error(raised.value.error) is Ending.NOT_BEGUN
     assert starts(host) == 0
 
 

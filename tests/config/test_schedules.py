@@ -30,7 +30,8 @@ def load(tmp_path):
 
 def test_a_scheduled_job_is_a_worker_of_its_own_queue(load):
     [job] = load(JOB | {"schedule": "@daily", "zone": "Europe/Berlin"})
-    assert job.cron == ("0 0 * * *", "Europe/Berlin", 3)
+    assert job.cron == ("0 0 * * *", "Europe/Berlin", 3, False)
+    assert load(JOB | {"max_attempts": 3})[0].cron.repeats_failures
     assert job.is_worker
     assert job_seconds(job) == 600
     assert grants_of(job).queues == ("backup",)

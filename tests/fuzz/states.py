@@ -173,8 +173,8 @@ class Choices:
             return self.part(self.of(NESTED[name]))
         if name in ONLY:
             return self.of(ONLY[name])
-        if kind is GrantKind:
-            return self.of(tuple(GrantKind))
+        if kind in (GrantKind, Ending):
+            return self.of(tuple(kind))
         text = str(kind)
         if get_origin(kind) is tuple and hasattr(item := get_args(kind)[0], "__struct_fields__"):
             return tuple([self.part(item) for _ in range(self.of((1, 1, 2, 0)))])

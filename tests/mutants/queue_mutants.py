@@ -62,13 +62,11 @@ ROOM_MUTANTS = (
     _room(
         "a result goes as soon as a task without one",
         FINISHED,
-        "kept_ms = RESULT_MEMORY_MS",
-        "kept_ms = OUTCOME_MEMORY_MS",
+        "else RESULT_MEMORY_MS",
+        "else OUTCOME_MEMORY_MS",
         PROMISES,
     ),
-    _room(
-        "a failed command is evicted", FINISHED, "elif has_failed(task):", "elif False:", PROMISES
-    ),
+    _room("a failed command is evicted", FINISHED, " or has_failed(task):", ":", PROMISES),
     _room(
         "a key goes with its task", TASKS, "self.spent.spend(task, expires_ms)", "pass", PROMISES
     ),
@@ -185,8 +183,8 @@ QUEUE_MUTANTS = (
     _ahead(
         "a return uses up an attempt",
         TASKS,
-        "attempt=task.attempt - 1,\n",
-        "\n",
+        "state=PENDING,\n                    attempt=task.attempt - 1,",
+        "state=PENDING,",
         f"{STATE_TESTS}::test_reports_apply_before_the_claim_and_only_once",
     ),
     _ahead(

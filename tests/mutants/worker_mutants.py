@@ -189,7 +189,7 @@ WORKER_MUTANTS = (
     _mutant(
         "a command runs on its host again after the crash of an old worker",
         HOST_COMMAND,
-        "if is_lease_expiry(task.error):",
+        "if task.ending == Ending.UNKNOWN:",
         "if False:",
         f"{HOST_TESTS}::test_a_command_whose_worker_has_stored_no_handle_is_not_repeated",
     ),

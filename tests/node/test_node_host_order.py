@@ -4,8 +4,9 @@ from itertools import count
 
 import trio
 
-from nefia.api.queue import NOT_BEGUN, key_of_copy
+from nefia.api.queue import key_of_copy
 from nefia.api.remarks.tasks import CommandOverdue, HostHeldUp
+from nefia.api.task_facts import NOT_BEGUN
 
 _slots = count()
 
@@ -77,11 +78,11 @@ async def test_an_overdue_command_raises_a_notice_and_its_cancellation_wakes_a_c
 
 
 async def test_a_list_names_the_failure_whose_later_success_has_gone(alone):
-    for exit_code in (1, 0):
+    for ending in ("failed", "succeeded"):
         await alone.push("n1", "install", queue="fleet", host="web-1")
         call = claim(alone)
         await trio.sleep(0.1)
-        await alone.ask("n1", "queue_ack", result={"exit_code": exit_code}, **lease_of(call))
+        await alone.ask("n1", "queue_ack", ending=ending, **lease_of(call))
     assert "redone" not in await alone.ask("n1", "queue_list")
     await alone.ask("n1", "queue_remove", ids=["2"])
     assert (await alone.ask("n1", "queue_list"))["redone"] == ["1"]
@@ -108,7 +109,7 @@ async def test_a_failed_task_names_its_copy(alone):
     await alone.push("n1", "install", queue="fleet", host="web-1")
     call = claim(alone)
     await trio.sleep(0.1)
-    await alone.ask("n1", "queue_ack", result={"exit_code": 1}, **lease_of(call))
+    await alone.ask("n1", "queue_ack", ending="failed", **lease_of(call))
     assert "retried_as" not in await alone.ask("n1", "queue_get", id="1")
     await alone.push("n1", "install", queue="fleet", host="web-1", key=key_of_copy("", "1"))
     assert (await alone.ask("n1", "queue_get", id="1"))["retried_as"] == "2"

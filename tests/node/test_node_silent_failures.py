@@ -93,9 +93,9 @@ async def test_a_notice_that_alerts_can_be_ignored(alone: Cluster) -> None:
 
 
 async def push(cluster: Cluster, day: int, *, only_newest: bool = False, host: str = "") -> None:
-    more = {"period": {"schedule": "report", "ends_in": "1h", "only_newest": True}}
+    more = {"period": {"schedule": "report", "ends_in": "1h", "only_newest": only_newest}}
     key = f"report@2030-01-{day:02}/{host}".removesuffix("/")
-    await cluster.push("n1", {}, queue="report", key=key, host=host, **more if only_newest else {})
+    await cluster.push("n1", {}, queue="report", key=key, host=host, **more)
 
 
 async def claim(cluster: Cluster, host: str = "") -> dict:
@@ -107,7 +107,8 @@ async def claim(cluster: Cluster, host: str = "") -> dict:
 
 async def run(cluster: Cluster, exit_code: int) -> str:
     lease = await claim(cluster)
-    await cluster.ask("n1", "queue_ack", result={"exit_code": exit_code}, **lease)
+    result = {"exit_code": exit_code, "output": "", "omitted_bytes": 0}
+    await cluster.ask("n1", "queue_ack", result=result, **lease)
     return lease["id"]
 
 

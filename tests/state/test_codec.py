@@ -14,6 +14,7 @@ from attrs import evolve, frozen
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from nefia.api.task_facts import Ending
 from nefia.raft import messages as m
 from nefia.raft.configuration import (
     MAX_KEYS,
@@ -183,6 +184,8 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.PutValueInSlot("a/b", "1042", 7, 3, "5e", 2),
     c.DeleteValueInSlot("a/b", 7, 3, "5e", 2),
     c.PushInSlot((TASK,), "5e", 2),
+    c.AckWithEnding("7", 9, b"1", Ending.FAILED),
+    c.FailWithEnding("7", 9, "stopped", 0, Ending.UNKNOWN),
     c.PushByTask((TASK,), "7", 9),
     c.PushByTaskInSlot((TASK,), "5e", 2, "7", 9),
     c.AckWithSubstitute("t-1", 7, b'"{4}"', "no JSON"),

@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from nefia.api.task_facts import Ending
 from nefia.base.errors import InvalidArgument, NefiaError, OtherMachine, TooLarge
 from nefia.state import commands, limits
 from nefia.state.commands import (
@@ -40,6 +41,8 @@ GOOD: list[Command] = [
     commands.DeleteValueInSlot("a/b", 7, 3, "5e", 2),
     commands.AckWithSubstitute("1", 1, b"null", "no JSON"),
     commands.PushInSlot((commands.NewTask(b"1"),), "5e", 1),
+    commands.AckWithEnding("7", 9, b"1", Ending.FAILED),
+    commands.FailWithEnding("7", 9, "stopped", 0, Ending.UNKNOWN),
     commands.PushByTask((commands.NewTask(b"1"),), "7", 9),
     commands.PushByTaskInSlot((commands.NewTask(b"1"),), "5e", 1, "7", 9),
     commands.ClaimInSlot("w", "", "", 1000, 8, delivery="d", slot="5e", counter=1),

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from nefia.api.queue import is_lease_expiry
+from nefia.api.task_facts import Ending, ending_of_error
 from nefia.state import commands as c
 from nefia.state.machine import Machine
 from nefia.state.records import CANCELLED, DEAD, DONE, LEASED, PENDING
@@ -68,7 +68,7 @@ def test_a_lease_that_ends_before_the_handle_is_stored_proves_that_nothing_has_b
     assert fleet.driver.refused(c.DetachTask(task.id, task.token, "run", 0)) == "lease_lost"
     again = fleet.claim()
     assert (again.attempt, fleet.record(task).handle) == (1, "")
-    assert not is_lease_expiry(again.error)
+    assert ending_of_error(again.error) is not Ending.UNKNOWN
 
 
 def test_the_loss_of_a_worker_that_stores_no_handles_is_never_forgotten(fleet):
@@ -76,7 +76,7 @@ def test_the_loss_of_a_worker_that_stores_no_handles_is_never_forgotten(fleet):
     fleet.claim(detaches=False)
     for _ in range(2):
         fleet.wait()
-        assert is_lease_expiry(fleet.claim().error)
+        assert ending_of_error(fleet.claim().error) is Ending.UNKNOWN
 
 
 def test_a_failed_attempt_ends_its_handle_and_a_postponement_does_not(fleet):
@@ -194,4 +194,4 @@ def test_a_worker_that_cannot_collect_is_told_that_the_work_may_have_run(fleet, 
     """0.10.0's `queue work --ssh` would otherwise start the command again."""
     fleet.begun()
     fleet.wait()
-    assert is_lease_expiry(fleet.claim(detaches).error) != detaches
+    assert (ending_of_error(fleet.claim(detaches).error) is Ending.UNKNOWN) != detaches

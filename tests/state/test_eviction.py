@@ -5,10 +5,10 @@ import json
 import msgspec
 import pytest
 
-from nefia.api.queue import DROPPED
+from nefia.api.task_facts import DROPPED, OUTCOME_UNKNOWN
 from nefia.base.errors import NotFound
 from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL, TRIALS_LEVEL
-from nefia.cli.queue.result import OUTCOME_UNKNOWN, CommandResult
+from nefia.cli.queue.result import CommandResult
 from nefia.state import commands as c
 from nefia.state import limits
 from nefia.state.memory_limit import WORKER_START_MS

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from nefia.api.queue import NOT_BEGUN, is_lease_expiry
+from nefia.api.task_facts import NOT_BEGUN, Ending, ending_of_error
 from nefia.state import commands as c
 from nefia.state.records import OvertakenOutcome, Refusal
 from nefia.state.restore import steps
@@ -407,7 +407,7 @@ def test_an_overtaken_task_whose_worker_has_died_may_still_have_succeeded(old):
     old.upgrade()
     assert old.claims() == []
     assert old.task(v1).state == "dead"
-    assert is_lease_expiry(old.task(v1).error)
+    assert ending_of_error(old.task(v1).error) is Ending.UNKNOWN
 
 
 def test_commands_that_never_reached_their_host_run_in_order_after_the_upgrade(old):

@@ -6,6 +6,7 @@ import pytest
 from attrs import evolve
 from msgspec.structs import replace
 
+from nefia.api.task_facts import Ending
 from nefia.base.errors import DataDamaged, LeaseLost, NotFound
 from nefia.base.feature_levels import NEWEST_LEVEL
 from nefia.state import commands, tables
@@ -335,6 +336,8 @@ STRANGE: list[Command] = [
     commands.DeleteValueInSlot(NO_TEXT, slot=NO_TEXT, counter=-HUGE),
     commands.AckWithSubstitute(NO_TEXT, HUGE, b"", NO_TEXT),
     commands.PushInSlot((NewTask(b"1", key=NO_TEXT),), NO_TEXT, HUGE),
+    commands.AckWithEnding(NO_TEXT, HUGE, b"", Ending.NONE),
+    commands.FailWithEnding(NO_TEXT, HUGE, NO_TEXT, HUGE, Ending.NONE),
     commands.PushByTask((NewTask(b"1"),), NO_TEXT, HUGE),
     commands.PushByTaskInSlot((NewTask(b"1"),), NO_TEXT, HUGE, NO_TEXT, HUGE),
     commands.ClaimInSlot("", NO_TEXT, NO_TEXT, 0, -1, slot=NO_TEXT, counter=HUGE),

@@ -8,9 +8,9 @@ from random import Random
 
 import pytest
 
-from nefia.api.queue import NOT_BEGUN
+from nefia.api.task_facts import NOT_BEGUN
 from nefia.state import commands as c
-from nefia.state.queue.failed import has_failed
+from nefia.state.queue.facts import has_failed
 from nefia.state.records import DONE, LEASED, Refusal
 from nefia.state.restore import steps
 from tests.state.dying import at_level

@@ -14,8 +14,8 @@ from random import Random
 
 import pytest
 
+from nefia.api.task_facts import OUTCOME_UNKNOWN
 from nefia.cli.queue.attempts import MAX_OUTPUT_BYTES
-from nefia.cli.queue.result import OUTCOME_UNKNOWN
 from tests.lab import faults
 from tests.lab.cluster import all_tasks
 from tests.lab.hosts import TOOLS, needs

@@ -4,7 +4,7 @@ import json
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
-from nefia.cli.queue.result import OUTCOME_UNKNOWN
+from nefia.api.task_facts import OUTCOME_UNKNOWN
 from tests.lab.node import Node
 from tests.lab.site import Site
 from tests.lab.ssh_hosts import SshHost

@@ -23,6 +23,7 @@ from nefia.api import queue as api
 from nefia.api.action import Done
 from nefia.api.parameters import json_bytes
 from nefia.api.sockets import MAX_LINE_BYTES
+from nefia.api.task_facts import Ending
 from nefia.base.errors import NoLeader, NotLeader, OutcomeUnknown, Overloaded
 from nefia.base.fairness import YieldBudget
 from nefia.base.feature_levels import TRIALS_LEVEL
@@ -30,6 +31,7 @@ from nefia.client.attempts import is_temporary, pauses
 from nefia.state import footprint
 from nefia.state.commands import (
     AckTask,
+    AckWithEnding,
     AckWithLongResult,
     AckWithSubstitute,
     CancelTask,
@@ -44,6 +46,7 @@ from nefia.state.commands import (
     Exchange,
     ExtendTask,
     FailTask,
+    FailWithEnding,
     FailWithLongError,
     NewTask,
     PostponeTask,
@@ -128,12 +131,16 @@ def _exchanged(views: Views, _: object, outcome: ExchangeOutcome) -> api.Exchang
 def _ack(ack: api.QueueAck | api.Report, level: int) -> AckTask:
     if ack.error and level >= AckWithSubstitute.level:
         return AckWithSubstitute(ack.id, ack.token, ack.result.text, ack.error)
+    if ack.ending and level >= AckWithEnding.level:
+        return AckWithEnding(ack.id, ack.token, ack.result.text, Ending(ack.ending))
     kind = AckWithLongResult if len(ack.result.text) > SHORT_TEXT_BYTES else AckTask
     return kind(ack.id, ack.token, ack.result.text)
 
 
-def _fail(fail: api.QueueFail | api.Report) -> FailTask:
+def _fail(fail: api.QueueFail | api.Report, level: int) -> FailTask:
     pause_ms = fail.retry_after.ms if fail.retry_after else None
+    if fail.ending and level >= FailWithEnding.level:
+        return FailWithEnding(fail.id, fail.token, fail.error, pause_ms, Ending(fail.ending))
     kind = FailWithLongError if footprint.of_text(fail.error) > SHORT_TEXT_BYTES else FailTask
     return kind(fail.id, fail.token, fail.error, pause_ms)
 
@@ -143,7 +150,7 @@ def _report(report: api.Report, level: int) -> Report:
         case "done":
             return _ack(report, level)
         case "failed":
-            return _fail(report)
+            return _fail(report, level)
         case "returned" if report.retry_after and level >= PostponeTask.level:
             return PostponeTask(report.id, report.token, report.error, report.retry_after.ms)
         case "returned":
@@ -353,7 +360,7 @@ class QueueActions:
 
     @proposes(api.QueueFail, _changed_task)
     def fail(self, request: api.QueueFail) -> Command:
-        return _fail(request)
+        return _fail(request, self._node.replica.feature_level)
 
     @proposes(api.QueueCancel, _changed_task)
     def cancel(self, request: api.QueueCancel) -> Command:

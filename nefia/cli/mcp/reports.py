@@ -12,11 +12,12 @@ from typing import Annotated, TypeAlias
 
 from pydantic import BaseModel, Field
 
-from nefia.api.queue import OneTask, Task, has_not_begun, is_lease_expiry
+from nefia.api.queue import OneTask, Task
+from nefia.api.task_facts import OUTCOME_UNKNOWN, Ending
 from nefia.base.errors import InvalidArgument
 from nefia.base.text import without_controls
 from nefia.cli.mcp.models import MAX_LISTED_CHARACTERS, Answer
-from nefia.cli.queue.result import OUTCOME_UNKNOWN, CommandResult, may_have_succeeded
+from nefia.cli.queue.result import CommandResult, may_have_succeeded
 
 MAX_REPORTED_CHARACTERS = 12_000
 """The output in one report, which its hosts share."""
@@ -92,7 +93,7 @@ def _texts_of(task: Task, result: CommandResult | None) -> tuple[str, str]:
     """Return the error and the output. An attempt without a result has both in its error."""
     if result is not None:
         return task.error, result.with_notes_as_output().output.removesuffix(OUTCOME_UNKNOWN)
-    if task.finished_at is None or has_not_begun(task.error):
+    if task.finished_at is None or task.ending == Ending.NOT_BEGUN:
         return task.error, ""
     reason, _, output = task.error.partition("\n")
     return reason, output
@@ -106,7 +107,7 @@ def _judged(answer: OneTask, result: CommandResult | None) -> tuple[State, str]:
         return State.CANCELLED, _what_was_cancelled(task)
     if may_have_succeeded(task):
         return State.UNKNOWN, "The host has not reported its end. Check the host before a new run."
-    if task.state == "dead" and has_not_begun(task.error):
+    if task.state == "dead" and task.ending == Ending.NOT_BEGUN:
         return State.NOT_RUN, "Its last attempt has failed before it began, and nefia has given up."
     if task.state == "dead":
         return State.FAILED, "Its last attempt has failed, as the error says."
@@ -130,9 +131,7 @@ def _judged_unfinished(answer: OneTask) -> tuple[State, str]:
         )
     if work:
         return State.WAITING, "A worker is connecting to the host."
-    if is_leased or is_lease_expiry(
-        answer.task.error
-    ):  # Below feature level 12, none has a handle.
+    if is_leased or answer.task.ending == Ending.UNKNOWN:  # That worker has stored no handle.
         return State.RUNNING, "A worker has taken it, so it may have begun."
     return State.WAITING, _why_it_waits(answer)
 
@@ -141,7 +140,7 @@ def _why_it_waits(answer: OneTask) -> str:
     task = answer.task
     if answer.order and answer.order.waits_for:
         return f"Command {answer.order.waits_for} comes first on this host."
-    if has_not_begun(task.error):
+    if task.ending == Ending.NOT_BEGUN:
         return (
             f"Attempt {task.attempt} of {task.max_attempts} has failed before the command began. "
             f"The next is due at {task.run_at}, so cancel it if it must not run later."
@@ -152,7 +151,7 @@ def _why_it_waits(answer: OneTask) -> str:
 def _what_was_cancelled(task: Task) -> str:
     # A cancellation keeps the last attempt's error, also if the next attempt was under way.
     was_between_attempts = task.run_at > (task.finished_at or "")
-    if not task.token or (was_between_attempts and has_not_begun(task.error)):
+    if not task.token or (was_between_attempts and task.ending == Ending.NOT_BEGUN):
         return NEVER_BEGUN
     return "It may have run in part or in full. See its error and output, and check the host."
 

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 import msgspec
 
 from nefia.api.queue import Task
+from nefia.api.task_facts import Ending
 from nefia.base.errors import InvalidArgument
 from nefia.base.mask import PATH_VARIABLES, SECRET_NAME, Mask, passwords_in
 from nefia.base.system import signal_name
@@ -115,18 +116,23 @@ class Attempts:
         reason = f"exit code {code}" if code >= 0 else f"killed by {signal_name(-code)}"
         self.log(task, reason, result, code if code >= 0 else None)
         if self.is_failure(code):
-            raise _failure(reason, result, self.retry_after)
-        return _stored(result)
+            raise _failure(reason, result, self.retry_after, Ending.FAILED)
+        return _stored(result, Ending.FAILED if code else Ending.SUCCEEDED)
 
     def finish_unknown(self, task: Task, why: str, result: CommandResult) -> object:
         self.log(task, f"the outcome is unknown. {why}")
-        return _stored(result.with_unknown_outcome(result.exit_code))
+        return _stored(result.with_unknown_outcome(result.exit_code), Ending.UNKNOWN)
 
     def failure(
-        self, task: Task, reason: str, result: CommandResult, retry_after: float | None
+        self,
+        task: Task,
+        reason: str,
+        result: CommandResult,
+        retry_after: float | None,
+        ending: Ending = Ending.FAILED,
     ) -> AttemptFailed:
         self.log(task, reason, result)
-        return _failure(reason, result, retry_after)
+        return _failure(reason, result, retry_after, ending)
 
     def log(
         self, task: Task, outcome: str, result: CommandResult | None = None, code: int | None = None
@@ -166,15 +172,18 @@ def first_names(names: Sequence[str]) -> tuple[str, ...]:
     return (*names[:MAX_NAMED], f"{more} more") if more > 0 else tuple(names)
 
 
-def _stored(result: CommandResult) -> ShortenableResult:
+def _stored(result: CommandResult, ending: Ending) -> ShortenableResult:
     # The `--wait` of 0.5.0 takes a result with fields that it does not know for a success.
     whole = result.with_notes_as_output() if result.exit_code else result
-    return ShortenableResult(*map(msgspec.to_builtins, (whole, result.without_output())))
+    short = result.without_output()
+    return ShortenableResult(msgspec.to_builtins(whole), msgspec.to_builtins(short), ending)
 
 
-def _failure(reason: str, result: CommandResult, retry_after: float | None) -> AttemptFailed:
+def _failure(
+    reason: str, result: CommandResult, retry_after: float | None, ending: Ending
+) -> AttemptFailed:
     short_error = _error(reason, result.without_output())
-    return AttemptFailed(_error(reason, result), retry_after, short_error)
+    return AttemptFailed(_error(reason, result), retry_after, short_error, ending)
 
 
 def _error(reason: str, result: CommandResult) -> str:

@@ -7,6 +7,7 @@ result. So the state alone does not tell which tasks have failed.
 import json
 import math
 import time
+from collections import defaultdict
 from collections.abc import Container, Iterator, Sequence
 from contextlib import suppress
 
@@ -14,6 +15,7 @@ from msgspec.structs import replace
 
 from nefia.api import queue as api
 from nefia.api.action import Change
+from nefia.api.task_facts import RETRY_OF, Work, work_done_by, work_left_by
 from nefia.api.values import MAX_PAGE_RECORDS, Duration, Json
 from nefia.base.errors import Conflict, NefiaError
 from nefia.base.text import listed
@@ -30,18 +32,22 @@ MAX_SHOWN_PAYLOAD_CHARACTERS = 80
 def failed_tasks(setup: Setup, request: api.QueueList) -> list[api.Task]:
     """Return the failed tasks that nobody has run again, oldest first.
 
-    A task counts as run again if a later task has the same queue, host, schedule and payload, and
-    was not cancelled. If that task has succeeded and has gone, the daemon says so.
+    A task counts as run again if a later task has the same work (`api.task_facts`), and was not
+    cancelled. If that task has succeeded and has gone, the daemon says so.
     """
-    standing: dict[tuple[str, ...], api.Task] = {}
+    standing: dict[str, api.Task] = {}
+    left: defaultdict[Work, list[str]] = defaultdict(list)
     for page in _pages(setup, request):
         redone = set(page.redone or ())
         for task in page.tasks:
-            work = task.queue, task.host, api.schedule_in(task.key), _payload_text(task.payload)
-            if task.state != "cancelled":
-                standing.pop(work, None)
+            facts = task.queue, task.host, task.schedule or "", _payload_text(task.payload)
+            for work in () if task.state == "cancelled" else work_done_by(*facts):
+                for task_id in left.pop(work, ()):
+                    standing.pop(task_id, None)
             if has_failed(task) and task.id not in redone:
-                standing[work] = task
+                standing[task.id] = task
+                for work in work_left_by(*facts):
+                    left[work].append(task.id)
     return list(standing.values())
 
 
@@ -206,4 +212,4 @@ def _period_of_copy(task: api.Task) -> api.PeriodParams | None:
         return None
     ends_in = Duration(f"{min(seconds, MAX_PERIOD_MS // 1000)}s")
     # Under the name of the task's schedule, `--only-newest` would cancel the copy.
-    return api.PeriodParams(f"{api.RETRY_OF}{task.id}", ends_in)
+    return api.PeriodParams(f"{RETRY_OF}{task.id}", ends_in)

@@ -22,7 +22,8 @@ from msgspec.structs import replace
 
 from nefia.api import queue as api
 from nefia.api.action import Request
-from nefia.api.queue import NOT_BEGUN, Task, is_lease_expiry
+from nefia.api.queue import Task
+from nefia.api.task_facts import NOT_BEGUN, Ending
 from nefia.base.errors import InvalidArgument, NefiaError
 from nefia.base.text import format_duration
 from nefia.cli.queue import host_shell
@@ -126,7 +127,7 @@ class _Attempt:
 
     def _run(self) -> object:
         task = self._task
-        if is_lease_expiry(task.error):
+        if task.ending == Ending.UNKNOWN:
             # That worker has stored no handle, and may have sent the command all the same.
             return self._unknown(task.error)
         self._work = self._ask(api.QueueGet(task.id)).detached or None
@@ -310,7 +311,9 @@ class _Attempt:
         output, masked = self._command.secrets.mask(ssh_output)
         result = CommandResult(EXIT_NOT_RUN, output, 0, masked=masked)
         command = self._command
-        return command.failure(self._task, reason + NOT_BEGUN, result, command.retry_after)
+        return command.failure(
+            self._task, reason + NOT_BEGUN, result, command.retry_after, Ending.NOT_BEGUN
+        )
 
     def _leave(self, reason: str, pause: float, ssh_output: bytes = b"") -> object:
         """Postpone the task for the next worker. If none could take over, give it up as unknown."""

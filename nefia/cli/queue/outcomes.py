@@ -6,11 +6,12 @@ from collections.abc import Iterator, Sequence
 from dataclasses import asdict
 
 from nefia.api.queue import OneTask, QueueGet, Task, evicted_success
+from nefia.api.task_facts import OUTCOME_UNKNOWN
 from nefia.base.errors import EXIT_FAILED, NefiaError, NotFound, OutcomeUnknown, Overloaded
 from nefia.base.text import format_instant, listed
 from nefia.cli.framework import Setup
 from nefia.cli.output import is_data, json_line, line, note, show_data
-from nefia.cli.queue.result import OUTCOME_UNKNOWN, CommandResult, has_failed, may_have_succeeded
+from nefia.cli.queue.result import CommandResult, has_failed, may_have_succeeded
 from nefia.cli.queue.unclaimed import UnclaimedTasks
 from nefia.client.admin_client import DEFAULT_TIMEOUT_SECONDS, Answer
 from nefia.client.attempts import TRANSIENT
@@ -77,7 +78,7 @@ def _show(task: Task, prefix: str) -> None:
         line(prefix + text.removesuffix("\r"), flush=True)
     for sentence in result.notes():
         note(f"{_name(task)}: {sentence}")
-    if result.is_outcome_unknown:
+    if may_have_succeeded(task):
         note(f"{_name(task)} has an unknown outcome, and is not retried. Check the host.")
     elif result.exit_code:
         note(f"{_name(task)} has ended with exit code {result.exit_code}.")

@@ -3,14 +3,8 @@
 import msgspec
 from msgspec.structs import replace
 
-from nefia.api.queue import DROPPED, Task, is_lease_expiry
-
-OUTCOME_UNKNOWN = "[The outcome is unknown: the host has not reported the command's end.]\n"
-"""The last line of the output if the command may have begun on its host, and has left no result.
-
-This cannot be a field of `CommandResult`: the `--wait` of 0.5.0 takes a result with an unknown
-field for a success.
-"""
+from nefia.api.queue import Task
+from nefia.api.task_facts import OUTCOME_UNKNOWN, Ending
 
 
 class CommandResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -83,18 +77,12 @@ class CommandResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
 
 def has_failed(task: Task) -> bool:
     """Return True for a dead task, and for a done one that is not known to have succeeded."""
-    result = CommandResult.in_task(task)
-    if result is not None:
-        return result.exit_code != 0
-    return task.state == "dead" or task.result == DROPPED
+    return task.state == "dead" or (task.state == "done" and task.ending != Ending.SUCCEEDED)
 
 
 def may_have_succeeded(task: Task) -> bool:
-    """Return True if the outcome of the last attempt is unknown, as after its worker has died."""
-    result = CommandResult.in_task(task)
-    if result is not None:
-        return result.is_outcome_unknown
-    return task.result == DROPPED or (task.state == "dead" and is_lease_expiry(task.error))
+    """Return True for a failed task whose outcome is unknown, as after its worker has died."""
+    return has_failed(task) and task.ending == Ending.UNKNOWN
 
 
 def outcome_text(task: Task) -> str:
@@ -102,8 +90,8 @@ def outcome_text(task: Task) -> str:
     if may_have_succeeded(task):
         return "unknown"
     result = CommandResult.in_task(task)
-    if result is None:
+    if task.state == "done" and has_failed(task):
+        return f"failed:{result.exit_code}" if result else "failed"
+    if result is None or result.exit_code:
         return ""
-    if result.exit_code:
-        return f"failed:{result.exit_code}"
     return "ok:killed" if result.killed else "ok"

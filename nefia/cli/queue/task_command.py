@@ -19,6 +19,7 @@ from dataclasses import dataclass, field
 from weakref import WeakValueDictionary
 
 from nefia.api.queue import Task
+from nefia.api.task_facts import Ending
 from nefia.base.command_runner import CommandRunner
 from nefia.base.procfs import Process
 from nefia.base.resident_keepers import ResidentKeepers
@@ -51,6 +52,7 @@ class _Interruption:
     grace_seconds: float
     """The time between SIGTERM and SIGKILL."""
     retry_after: float | None
+    ending: Ending = Ending.UNKNOWN
 
 
 def _print(chunk: bytes) -> None:
@@ -83,7 +85,9 @@ class TaskCommand(Attempts):
         with turn:
             if interruption := self._interruption(lease, math.inf):
                 not_run = CommandResult(EXIT_NOT_RUN, "", 0)
-                raise self.failure(task, interruption.reason, not_run, interruption.retry_after)
+                raise self.failure(
+                    task, interruption.reason, not_run, interruption.retry_after, Ending.NOT_BEGUN
+                )
             return self._attempt(task, lease)
 
     def _attempt(self, task: Task, lease: Lease) -> object:
@@ -103,15 +107,19 @@ class TaskCommand(Attempts):
             result = self._result(runner, ended.result())
         except OSError as error:
             reason = f"{self.argv[0]} cannot be run: {error.strerror or error}"
+            ending = Ending.FAILED  # As for a shell, whose exit code would be 127.
             if isinstance(error, ChildProcessError):  # The command has run, but its keeper is gone.
                 reason = f"{self.argv[0]} was stopped: {error}"
+                ending = Ending.UNKNOWN
             result = self._result(runner, EXIT_NOT_RUN)
-            raise self.failure(task, reason, result, self.retry_after) from None
+            raise self.failure(task, reason, result, self.retry_after, ending) from None
         if interruption is None and runner.was_signalled:
             interruption = _Interruption("stopped by a signal to all processes of the worker", 0, 0)
         if interruption is not None:
             # A command that handles SIGTERM may exit with 0, although its work is not done.
-            raise self.failure(task, interruption.reason, result, interruption.retry_after)
+            raise self.failure(
+                task, interruption.reason, result, interruption.retry_after, interruption.ending
+            )
         return self.finish(task, result)
 
     def _run_to_its_end(self, runner: CommandRunner, ended: Future[int]) -> None:
@@ -175,7 +183,7 @@ class TaskCommand(Attempts):
             return _Interruption("stopped, since the lease was lost", grace_seconds, 0)
         if self.time_limit is not None and time.monotonic() >= deadline:
             reason = f"stopped at the time limit of {format_duration(self.time_limit)}"
-            return _Interruption(reason, TIME_LIMIT_GRACE_SECONDS, self.retry_after)
+            return _Interruption(reason, TIME_LIMIT_GRACE_SECONDS, self.retry_after, Ending.FAILED)
         return None
 
     def _result(self, runner: CommandRunner, code: int) -> CommandResult:

@@ -394,6 +394,8 @@ class CommandConfig(ProgramBase):
 
     is_in_development: bool = field(default=False, eq=False, repr=False)
     """This is no key. The loader sets it for the nodes of `nefia dev` (`config.confinement`)."""
+    repeats_failures: bool = field(default=False, repr=False)
+    """This is no key either. It says that `max_attempts` is written."""
 
     kind: str = kind_of("command")
     run: tuple[str, ...] = field(
@@ -471,8 +473,8 @@ class CommandConfig(ProgramBase):
     max_attempts: int = setting(
         whole_number(1, MAX_ATTEMPTS),
         3,
-        "With `schedule`: how often a run may start. One that fails or is interrupted is repeated "
-        "until then.",
+        "With `schedule`: how often a run may start. If you write this key, a run that fails is "
+        "repeated until then. Otherwise only a run that was interrupted is.",
     )
     finishes_jobs: bool = finishes_jobs_key()
     queues: tuple[str, ...] = queues_key()
@@ -482,7 +484,11 @@ class CommandConfig(ProgramBase):
         # Unlike a unit, a command cannot say how long its database needs to save. So one whose data
         # must last decides that itself, by ending. If it fails its check, it is killed at once.
         must_save = bool(self.data or self.shared_data) and "stop_timeout" not in written
-        return evolve(self, own_stop_seconds=LONGEST_SECONDS if must_save else 0.0)
+        return evolve(
+            self,
+            own_stop_seconds=LONGEST_SECONDS if must_save else 0.0,
+            repeats_failures="max_attempts" in written,
+        )
 
     def directory_for(self, key: str) -> str | None:
         if key == "validate" and self.directory and self.has_files_in(self.directory):
@@ -502,7 +508,9 @@ class CommandConfig(ProgramBase):
 
     @property
     def cron(self) -> Cron | None:
-        return Cron(self.schedule, self.zone, self.max_attempts) if self.schedule else None
+        if not self.schedule:
+            return None
+        return Cron(self.schedule, self.zone, self.max_attempts, self.repeats_failures)
 
     @property
     def works_on_queue(self) -> bool:

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from nefia.api.remarks.tasks import DeadTasksDropped, TasksDead
 from nefia.base.clock import NodeClock
 from nefia.node.replication.replica import Replica
-from nefia.state.queue.index import schedule_of
+from nefia.state.queue.facts import schedule_of
 from nefia.state.records import Task
 
 MAX_QUEUES = 16

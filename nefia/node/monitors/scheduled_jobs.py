@@ -18,8 +18,7 @@ from nefia.node.monitors.dead_tasks import MAX_QUEUES
 from nefia.node.replication.replica import Replica
 from nefia.state.cluster.conditions import change_of
 from nefia.state.machine import Machine
-from nefia.state.queue.dead import exit_code_of
-from nefia.state.queue.index import is_scheduled
+from nefia.state.queue.facts import exit_code_of, has_failed, is_scheduled
 from nefia.state.queue.schedules import Backlog, Job
 
 OVERDUE_MS = 600_000
@@ -87,7 +86,8 @@ class ScheduledJobs:
             return None
         if not (is_scheduled(task) or job.queue in self._failing):
             return None  # A task that was pushed by hand counts only as an attempt to repair.
-        return _Run(task.number, exit_code_of(task), machine.expiry_ms_of(task))
+        exit_code = exit_code_of(task) if has_failed(task) else 0
+        return _Run(task.number, exit_code, machine.expiry_ms_of(task))
 
     def _not_run(self, now_ms: int) -> Iterator[JobNotRun]:
         by_queue: dict[str, list[tuple[Backlog, str]]] = defaultdict(list)

@@ -17,7 +17,8 @@ from msgspec.structs import replace
 from nefia.state.commands import BeginSchedule, CancelTask, EndSchedule, PushPeriod, PushRun
 from nefia.state.limits import MAX_COUNTED, MAX_SWEPT_TASKS
 from nefia.state.memory_limit import Budget
-from nefia.state.queue.index import ANY, is_scheduled
+from nefia.state.queue.facts import is_scheduled
+from nefia.state.queue.index import ANY
 from nefia.state.queue.tasks import Queue
 from nefia.state.records import (
     CANCELLED,
@@ -61,7 +62,7 @@ class ScheduleTable(Table[str, Schedule]):
             )
         else:
             schedule = Schedule(command.service, command.timetable, command.since_s)
-        self.put(schedule.service, schedule)
+        self.put(schedule.service, replace(schedule, repeats_failures=command.repeats_failures))
         return TimeOutcome()
 
     def push_run(self, queue: Queue, budget: Budget, command: PushRun, now: int) -> Outcome:

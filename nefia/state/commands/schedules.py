@@ -1,9 +1,12 @@
 """Commands about the services' schedules (`state.cluster.schedules`)."""
 
+from typing import Annotated
+
 from nefia.api.queue import RUN_PAYLOAD, key_of_run
 from nefia.state import limits
 from nefia.state.commands.command import Command
 from nefia.state.commands.tasks import NewTask, PushPeriod
+from nefia.state.levels import Since
 from nefia.state.records import Schedule
 
 
@@ -16,6 +19,7 @@ class BeginSchedule(Command, frozen=True, tag=120):
     service: str
     timetable: str
     since_s: int
+    repeats_failures: Annotated[bool, Since(13)] = True
 
     def check(self) -> None:
         Schedule(self.service, self.timetable, self.since_s).check()

@@ -7,6 +7,7 @@ from msgspec.structs import astuple
 from nefia.api.queue import DEFAULT_MAX_ATTEMPTS as DEFAULT_MAX_ATTEMPTS
 from nefia.api.queue import DEFAULT_QUEUE as DEFAULT_QUEUE
 from nefia.api.queue import OWN_QUEUE_PREFIX as OWN_QUEUE_PREFIX
+from nefia.api.task_facts import Ending
 from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.state import limits
 from nefia.state.commands.command import Command, CommandPart
@@ -391,6 +392,20 @@ class AckWithSubstitute(AckTask, frozen=True, tag=108):
         return self.error
 
 
+class AckWithEnding(AckTask, frozen=True, tag=59):
+    """An ack that says how the work has ended. That of any other ack is derived from its result."""
+
+    level = 13
+    may_differ = frozenset({"ending"})
+
+    ending: Ending
+
+    def check(self) -> None:
+        super().check()
+        if self.ending in (Ending.NONE, Ending.NOT_BEGUN):
+            raise InvalidArgument(f'A task that is done cannot have the ending "{self.ending}".')
+
+
 class FailTask(Command, frozen=True, tag=9):
     """Reports a failed attempt. If `retry_after_ms` is None, the default backoff applies."""
 
@@ -419,6 +434,20 @@ class FailWithLongError(FailTask, frozen=True, tag=242):
     level = 7
 
 
+class FailWithEnding(FailTask, frozen=True, tag=60):
+    """A failure that says how the attempt has ended. Any other's is derived from its error."""
+
+    level = 13
+    may_differ = frozenset({"ending"})
+
+    ending: Ending
+
+    def check(self) -> None:
+        super().check()
+        if self.ending in (Ending.NONE, Ending.SUCCEEDED):
+            raise InvalidArgument(f'A failed attempt cannot have the ending "{self.ending}".')
+
+
 class PostponeTask(FailTask, frozen=True, tag=113):
     """Like `FailTask`, for a task that could not begin yet. The attempt does not count."""
 
@@ -441,7 +470,9 @@ Report: TypeAlias = (
     AckTask
     | AckWithLongResult
     | AckWithSubstitute
+    | AckWithEnding
     | FailTask
+    | FailWithEnding
     | FailWithLongError
     | PostponeTask
     | ReturnTask

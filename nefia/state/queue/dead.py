@@ -4,62 +4,23 @@ Suppose that the task for an invoice dies, and that the tasks for other invoices
 task is *outstanding* until it is retried or removed, or until a later task has done the same work
 and so has *made it good*. An outstanding task is *kept* when its retention ends.
 
-Two tasks of one queue and host do the same work if they are of one schedule. If either is of no
-schedule, they do so if they have the same payload.
-
-nefia's own queues have no outstanding tasks.
+`api.task_facts` says which tasks do the same work. nefia's own queues have no outstanding tasks.
 """
 
 from collections import Counter
-from typing import TypeAlias
 
-import msgspec
 from sortedcontainers import SortedList
 
+from nefia.api.task_facts import Work
 from nefia.state import footprint
 from nefia.state.commands import OWN_QUEUE_PREFIX
-from nefia.state.queue.index import NUMBER_BITS, schedule_of, timer_number
+from nefia.state.queue.facts import work_done_by, work_left_by
+from nefia.state.queue.index import NUMBER_BITS, timer_number
 from nefia.state.records import DeadTaskFate, Task
 from nefia.state.tables import NumberedTable, Table
 
 BUCKETS_OF_A_TASK = 3
 """The buckets of its queue, of its host, and of both may exist for one task alone."""
-
-Work: TypeAlias = tuple[str, str, str, str | bytes]
-"""A queue, a host, one of the three words below, and a schedule or a payload."""
-_SCHEDULE = "schedule"
-_PAYLOAD = "payload"
-_SCHEDULED_PAYLOAD = "payload of a schedule"
-
-
-class _Result(msgspec.Struct):
-    exit_code: int = 0
-
-
-def exit_code_of(done: Task) -> int:
-    """Return the exit code in a finished task's result, or 0 if the result has none.
-
-    With `--ssh` or `--retry-on`, `queue work` finishes a task even though its command has failed.
-    """
-    try:
-        return msgspec.json.decode(done.result, type=_Result).exit_code
-    except msgspec.DecodeError, UnicodeError:  # Other workers store what they like.
-        return 0
-
-
-def _undone_by(dead: Task) -> list[Work]:
-    place = dead.queue, dead.host
-    if schedule := schedule_of(dead):
-        return [(*place, _SCHEDULE, schedule), (*place, _SCHEDULED_PAYLOAD, dead.payload)]
-    return [(*place, _PAYLOAD, dead.payload)]
-
-
-def _done_by(done: Task) -> list[Work]:
-    """Different schedules often have the same payload, such as `{}`."""
-    place = done.queue, done.host
-    if schedule := schedule_of(done):
-        return [(*place, _SCHEDULE, schedule), (*place, _PAYLOAD, done.payload)]
-    return [(*place, _SCHEDULED_PAYLOAD, done.payload), (*place, _PAYLOAD, done.payload)]
 
 
 def _entry(work: Work, number: int) -> int:
@@ -82,7 +43,7 @@ class DeadTasks:
         """Note a task that has died, or has been loaded."""
         if not task.queue.startswith(OWN_QUEUE_PREFIX):
             self.outstanding.setdefault((task.queue, task.host), SortedList()).add(task.number)
-            self._by_work.update(_entry(work, task.number) for work in _undone_by(task))
+            self._by_work.update(_entry(work, task.number) for work in work_left_by(task))
 
     def remove(self, task: Task) -> None:
         """Forget a dead task that is retried or removed."""
@@ -92,6 +53,12 @@ class DeadTasks:
             self._count_kept(task, -1)
         if self.fates.records.get(task.number):
             self.fates.remove(task.number)
+
+    def replace_schedule(self, old: Task, new: Task) -> None:
+        """Follow the migration of a task."""
+        if self.is_outstanding(old):
+            self._settle(old)
+            self.add(new)
 
     def set_fate(self, task: Task, fate: DeadTaskFate) -> None:
         """Mark an outstanding task that has no fate yet."""
@@ -110,12 +77,12 @@ class DeadTasks:
 
     def redone_by(self, done: Task, tasks: NumberedTable[Task]) -> Task | None:
         """Return an earlier outstanding task with the work of `done`, the same on all nodes."""
-        for work in _done_by(done):
+        for work in work_done_by(done):
             first = _entry(work, 0)
             last = _entry(work, done.number)
             for entry in self._by_work.irange(first, last):
                 dead = tasks[timer_number(entry)]
-                if work in _undone_by(dead):  # Hashes differ between the nodes, and may collide.
+                if work in work_left_by(dead):  # Hashes differ between the nodes, and may collide.
                     return dead
         return None
 
@@ -130,7 +97,7 @@ class DeadTasks:
         self.outstanding[place].remove(task.number)
         if not self.outstanding[place]:
             del self.outstanding[place]
-        for work in _undone_by(task):
+        for work in work_left_by(task):
             self._by_work.remove(_entry(work, task.number))
 
     def _count_kept(self, task: Task, change: int) -> None:

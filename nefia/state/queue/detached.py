@@ -19,8 +19,9 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from nefia.api.queue import is_lease_expiry
+from nefia.api.task_facts import Ending
 from nefia.state.commands import DetachTask
+from nefia.state.queue.facts import ending_of
 from nefia.state.records import LEASED, Detached, Task
 from nefia.state.tables import Table
 
@@ -59,7 +60,7 @@ class DetachedTasks:
         A worker of another kind may have vanished with the task. Nobody knows whether its work has
         begun, and the record would say that it has not.
         """
-        if self.get(task) is None and not is_lease_expiry(task.error):
+        if self.get(task) is None and ending_of(task) is not Ending.UNKNOWN:
             self.table.put(task.number, Detached(task.number, "", 0, 0, is_cancelled=False))
 
     def begin(self, task: Task, command: DetachTask, now: int) -> None:

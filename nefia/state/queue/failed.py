@@ -3,7 +3,7 @@
 A command fails, and an operator pushes it again by hand, with success. `queue retry --failed` then
 skips the failure, because it sees the later task. That task may be gone a minute later, and the
 command must not run a third time. So when a success goes, the newest earlier failure with the same
-queue, host, schedule and payload is marked as *redone*. That failure stands for the older ones.
+work (`api.task_facts`) is marked as *redone*. That failure stands for the older ones.
 
 A backlog of 12,000 commands that each fail with 15 KB of output would fill a small state for a day,
 and no task of any queue could be claimed. So a state that is short of room *cuts* the oldest of
@@ -14,19 +14,28 @@ Only `redone` is replicated.
 
 import math
 from collections import Counter
+from collections.abc import Iterable
+from itertools import islice
 from typing import Annotated, TypeAlias
 
 import msgspec
 from msgspec.structs import replace
 from sortedcontainers import SortedList
 
-from nefia.api.queue import DROPPED, schedule_in
+from nefia.api.task_facts import Work, is_shared_by_schedules
 from nefia.state import footprint
 from nefia.state.commands import OWN_QUEUE_PREFIX
 from nefia.state.limits import RESULT_MEMORY_MS, SHORT_TEXT_BYTES
-from nefia.state.queue.dead import exit_code_of
+from nefia.state.migrations.task_facts import work_of_level_12
+from nefia.state.queue.facts import (
+    exit_code_of,
+    has_failed,
+    schedule_of,
+    work_done_by,
+    work_left_by,
+)
 from nefia.state.queue.index import NUMBER_BITS, Timer, timer_ms, timer_number
-from nefia.state.records import DEAD, DONE, RedoneTask, Task
+from nefia.state.records import DONE, RedoneTask, Task
 from nefia.state.tables import NumberedTable, Table
 
 KEPT_CHARACTERS = 200
@@ -34,12 +43,11 @@ KEPT_CHARACTERS = 200
 LONG_RESULT_BYTES = 1536
 """A longer result can be cut. A task with a shorter one counts less than it did while it waited.
 A cut result is shorter, even if each character is escaped."""
+MAX_READ_FAILURES = 64
+"""A success of no schedule marks the failures of the schedules among so many with its payload."""
 CUT = "Its result was long, and only the exit code is still kept."
 SHORTENED = " [shortened, since the state was full] "
 
-_DROPPED_RESULT = f'"{DROPPED}"'.encode()
-
-_Work: TypeAlias = tuple[str, str, str, bytes]
 _Count: TypeAlias = Annotated[int, msgspec.Meta(ge=-(2**62), le=2**62)]
 
 
@@ -49,14 +57,6 @@ class _CommandResult(msgspec.Struct, forbid_unknown_fields=True):
     exit_code: _Count
     output: str
     omitted_bytes: _Count
-
-
-def has_failed(task: Task) -> bool:
-    """Tell whether a task is dead, or is done with a result that says so."""
-    if task.state is not DONE:
-        return task.state is DEAD
-    result = task.result
-    return result == _DROPPED_RESULT or (b'"exit_code"' in result and exit_code_of(task) != 0)
 
 
 def cut(task: Task) -> Task:
@@ -85,11 +85,7 @@ def _is_followed(task: Task) -> bool:
     return has_failed(task) and not task.queue.startswith(OWN_QUEUE_PREFIX)
 
 
-def _work_of(task: Task) -> _Work:
-    return task.queue, task.host, schedule_in(task.key), task.payload
-
-
-def _entry(work: _Work, number: int) -> int:
+def _entry(work: Work, number: int) -> int:
     return (hash(work) << NUMBER_BITS) + number
 
 
@@ -103,7 +99,10 @@ def _timer_of(task: Task) -> Timer | None:
 class FailedTasks:
     """The failed tasks of all queues but nefia's own."""
 
-    def __init__(self, table: NumberedTable[Task]) -> None:
+    def __init__(self, table: NumberedTable[Task], is_level_13: bool) -> None:
+        self._left_by = work_left_by if is_level_13 else work_of_level_12
+        self._done_by = work_done_by if is_level_13 else work_of_level_12
+        self._most_read = MAX_READ_FAILURES if is_level_13 else 1
         self.redone: Table[int, RedoneTask] = Table()
         self.long_bytes = 0
         """What the results that can be cut count against the state limit."""
@@ -119,7 +118,7 @@ class FailedTasks:
         if not _is_followed(task):
             return
         self._queues[task.queue] += 1
-        self._by_work.add(_entry(_work_of(task), task.number))
+        self._by_work.update(_entry(work, task.number) for work in self._left_by(task))
         if timer := _timer_of(task):
             self._long.add(timer)
             self.long_bytes += footprint.weighted(len(task.result))
@@ -131,7 +130,8 @@ class FailedTasks:
         self._queues[task.queue] -= 1
         if not self._queues[task.queue]:
             del self._queues[task.queue]
-        self._by_work.remove(_entry(_work_of(task), task.number))
+        for work in self._left_by(task):
+            self._by_work.remove(_entry(work, task.number))
         self.forget_result(task)
         if self.is_redone(task):
             self.redone.remove(task.number)
@@ -154,14 +154,21 @@ class FailedTasks:
         has_succeeded = task.state is DONE and not has_failed(task)
         if not has_succeeded and not self.is_redone(task):
             return
-        work = _work_of(task)
-        earlier = self._by_work.irange(_entry(work, 0), _entry(work, task.number - 1), reverse=True)
-        for entry in earlier:
-            failure = self._table[timer_number(entry)]
-            if _work_of(failure) == work:  # Hashes differ between the nodes, and may collide.
+        for work in self._done_by(task):
+            for failure in self._newest_failures(work, before=task.number):
                 if not self.is_redone(failure):
                     self.redone.put(failure.number, RedoneTask(failure.number))
-                return
+
+    def _newest_failures(self, work: Work, before: int) -> Iterable[Task]:
+        """Return the newest failure of each schedule that has left this work."""
+        earlier = self._by_work.irange(_entry(work, 0), _entry(work, before - 1), reverse=True)
+        tasks = (self._table[timer_number(entry)] for entry in earlier)
+        # Hashes differ between the nodes, and may collide.
+        failures = (each for each in tasks if work in self._left_by(each))
+        newest: dict[str, Task] = {}
+        for failure in islice(failures, self._most_read if is_shared_by_schedules(work) else 1):
+            newest.setdefault(schedule_of(failure), failure)
+        return newest.values()
 
     # Long results.
 

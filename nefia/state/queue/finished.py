@@ -7,7 +7,7 @@ the queue that holds the most, so that a busy queue does not cost a quiet one it
 
 These tasks are never spare:
 
-* a task that is dead or cancelled, or whose result does not say that it has succeeded (`failed`);
+* a task that is dead or cancelled, or is done without having succeeded (`failed`);
 * the last successful run of a schedule on a host;
 * any task, while the operator has written a `task_retention` (`records.TaskRetention`).
 
@@ -26,7 +26,7 @@ from sortedcontainers import SortedList
 from nefia.state import footprint
 from nefia.state.commands import OWN_QUEUE_PREFIX
 from nefia.state.limits import OUTCOME_MEMORY_MS, RESULT_MEMORY_MS
-from nefia.state.queue.failed import has_failed
+from nefia.state.queue.facts import has_failed
 from nefia.state.queue.index import NUMBER_BITS, Timer, timer_ms, timer_number
 from nefia.state.queue.senders import is_key_of_a_sender
 from nefia.state.records import DONE, Period, Task
@@ -46,14 +46,9 @@ def _is_counted(task: Task) -> bool:
 
 def _timer_of(task: Task) -> Timer | None:
     """Return when a finished task becomes spare, or None if its outcome keeps it."""
-    if task.state is not DONE:
+    if task.state is not DONE or has_failed(task):
         return None
-    if task.result == b"null":
-        kept_ms = OUTCOME_MEMORY_MS
-    elif has_failed(task):
-        return None
-    else:
-        kept_ms = RESULT_MEMORY_MS
+    kept_ms = OUTCOME_MEMORY_MS if task.result == b"null" else RESULT_MEMORY_MS
     from_ms = task.finished_ms + kept_ms
     from_ms += -from_ms % STEP_MS
     return (from_ms << NUMBER_BITS) + task.number

@@ -8,7 +8,6 @@ Within a bucket, tasks are grouped by stage. `TaskIndex.stage_of` defines a task
 adding and removing it.
 """
 
-import re
 from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
@@ -17,9 +16,9 @@ from typing import TypeAlias
 
 from sortedcontainers import SortedList
 
-from nefia.api.queue import RETRY_OF
 from nefia.state import footprint
 from nefia.state.commands import DEFAULT_QUEUE, NO_HOST, OWN_QUEUE_PREFIX, NewTask
+from nefia.state.queue.facts import is_scheduled as is_scheduled
 from nefia.state.queue.senders import Senders, is_key_of_a_sender
 from nefia.state.records import Period, QueueRates, Task, TaskState
 from nefia.state.tables import Table
@@ -85,26 +84,6 @@ MINUTE_MS = 60_000
 
 Group: TypeAlias = tuple[str, str, int, int, int]
 """Queue, host, stage, priority and block: the key of tasks that enter a bucket together."""
-
-_PERIOD_IN_KEY = re.compile(r"@([0-9]{10}|[0-9]{4}-(W[0-9]{2}|[0-9]{2}(-[0-9]{2})?))(/|$)")
-
-
-def is_scheduled(task: Task) -> bool:
-    """Tell by its key whether a task is from `queue push --period`. It may lack a `Period`."""
-    if "@" not in task.key or task.queue.startswith(OWN_QUEUE_PREFIX):
-        return False
-    return names_a_period(task.key)
-
-
-def names_a_period(key: str) -> bool:
-    return _PERIOD_IN_KEY.search(key) is not None
-
-
-def schedule_of(task: Task) -> str:
-    """Return the key of a scheduled task without its period, or "" for any other task."""
-    if not is_scheduled(task):
-        return ""
-    return _PERIOD_IN_KEY.sub("@", task.key.partition(RETRY_OF)[0], count=1)
 
 
 def timer_ms(timer: Timer) -> int:
@@ -234,6 +213,11 @@ class TaskIndex:
             self._move(new, old_stage, new_stage, buckets)
         if new_stage != READY:
             self._start_timer(new, new_stage, buckets)
+
+    def replace_schedule(self, old: Task, new: Task) -> None:
+        """Follow the migration of a task, which changes nothing else that is indexed."""
+        self._count_scheduled(old, -1)
+        self._count_scheduled(new, 1)
 
     def hold_key(self, task: Task) -> None:
         """Give a new or retried task its key, whichever task held it before."""
@@ -470,6 +454,11 @@ class Bucket:
 
     def at(self, stage: int) -> NumberSet:
         return self.ready.all if stage == READY else self.stages[stage]
+
+    def last_of(self, *states: TaskState) -> int:
+        """Return the highest number of a task in these states, or 0."""
+        found = (self.at(stage) for state in states for stage in STAGES_OF[state])
+        return max((numbers.last() for numbers in found if numbers), default=0)
 
     def count(self, state: TaskState) -> int:
         return sum(len(self.at(stage)) for stage in STAGES_OF[state])

@@ -25,9 +25,10 @@ from typing import TypeAlias
 from attrs import define, field, frozen
 from sortedcontainers import SortedList
 
-from nefia.api.queue import has_not_begun
+from nefia.api.task_facts import Ending
 from nefia.state.commands import NO_HOST, OWN_QUEUE_PREFIX
 from nefia.state.queue import index as stage
+from nefia.state.queue.facts import ending_of
 from nefia.state.queue.index import ANY, NUMBER_BITS, TaskIndex, Timer, timer_ms, timer_number
 from nefia.state.records import CANCELLED, DONE, LEASED, PENDING, HostOrder, Task, TaskPlace
 from nefia.state.tables import NumberedTable, Table
@@ -163,7 +164,7 @@ class HostOrders:
         ran = [self._table[it] for it in islice(reversed(bucket.at(stage.DONE)), 1)]
         for numbers in (bucket.at(stage.DEAD), bucket.at(stage.CANCELLED)):
             failed = (self._table[it] for it in islice(reversed(numbers), MAX_READ_FAILURES))
-            ran += islice((it for it in failed if it.attempt and not has_not_begun(it.error)), 1)
+            ran += islice((it for it in failed if it.attempt and _has_begun(it)), 1)
         latest = max(map(self._place, ran), default=0)
         return HostOrder(queue, host, timer_ms(latest), timer_number(latest))
 
@@ -337,5 +338,9 @@ def _may_have_run(old: Task, new: Task) -> bool:
         return False
     if new.attempt < old.attempt:  # The worker has returned or postponed it.
         return False
-    # A cancellation keeps the error of the attempt before.
-    return new.state is CANCELLED or not has_not_begun(new.error)
+    # A cancellation keeps the ending of the attempt before.
+    return new.state is CANCELLED or _has_begun(new)
+
+
+def _has_begun(task: Task) -> bool:
+    return ending_of(task) is not Ending.NOT_BEGUN

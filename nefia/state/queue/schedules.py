@@ -11,6 +11,7 @@ from itertools import islice
 from attrs import frozen
 
 from nefia.state.commands import NO_HOST
+from nefia.state.queue.facts import is_scheduled
 from nefia.state.queue.index import (
     ANY,
     CANCELLED,
@@ -20,7 +21,6 @@ from nefia.state.queue.index import (
     LEASED,
     READY,
     Bucket,
-    is_scheduled,
 )
 from nefia.state.queue.tasks import REPLACED, Queue
 from nefia.state.records import Task

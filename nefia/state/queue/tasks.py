@@ -30,6 +30,8 @@ a flooded queue starves no other. A `ClaimInOrder` takes a host's tasks one at a
 
 The queue of a service's `schedule` is *reserved* for its runs. It takes no other task, which the
 job would finish unread. A claim on all queues leaves it out, since that worker cannot do the job.
+Unless its `Schedule` repeats failures, a run that fails is dead at once, as under cron. A run that
+is interrupted is tried again, but is cancelled once a newer run has finished.
 
 A key names one task of its queue until `KEY_MEMORY_MS` after that task has finished. A push with a
 key in use returns the existing task unchanged. So a task with a key is kept at least that long,
@@ -50,7 +52,15 @@ from typing import Any, TypeAlias
 
 from msgspec.structs import replace
 
-from nefia.api.queue import is_lease_expiry, key_of_copy, lease_expiry
+from nefia.api.queue import key_of_copy
+from nefia.api.task_facts import (
+    RETRY_OF,
+    Ending,
+    ending_of_error,
+    ending_of_result,
+    lease_expiry,
+    names_a_period,
+)
 from nefia.base.feature_levels import LEVEL_OF_0_12
 from nefia.state import commands, footprint
 from nefia.state.commands import DEFAULT_QUEUE, NewTask
@@ -67,10 +77,12 @@ from nefia.state.limits import (
     effort,
 )
 from nefia.state.migrations import entries_format3
+from nefia.state.migrations.task_facts import with_facts
 from nefia.state.queue import keys
-from nefia.state.queue.dead import DeadTasks, exit_code_of
+from nefia.state.queue.dead import DeadTasks
 from nefia.state.queue.detached import ABANDONED, AWAITS_STOP, WORKER_VANISHED, DetachedTasks
-from nefia.state.queue.failed import FailedTasks, cut, has_failed, shortened
+from nefia.state.queue.facts import ending_of, exit_code_of, has_failed, is_scheduled
+from nefia.state.queue.failed import FailedTasks, cut, shortened
 from nefia.state.queue.finished import FinishedTasks
 from nefia.state.queue.index import (
     ANY,
@@ -79,8 +91,6 @@ from nefia.state.queue.index import (
     READY,
     ReadyTasks,
     TaskIndex,
-    is_scheduled,
-    names_a_period,
     next_to_claim,
     oldest_to_claim,
     timer_ms,
@@ -88,6 +98,7 @@ from nefia.state.queue.index import (
 )
 from nefia.state.queue.order import HostOrders
 from nefia.state.queue.senders import key_from
+from nefia.state.queue.streaks import Streaks
 from nefia.state.queue.successes import Successes
 from nefia.state.records import (
     CANCELLED,
@@ -112,6 +123,7 @@ from nefia.state.records import (
     Record,
     RedoneTask,
     Refusal,
+    Schedule,
     SpentKey,
     StoppingOutcome,
     SuccessBlock,
@@ -132,6 +144,7 @@ and the default three attempts outlast a restart of a service that the task depe
 
 REPLACED = "A newer period has replaced it."
 OVERTAKEN = "It is not tried again, since task {later} has run on the host after it."
+OUTDATED = "It is not tried again, since a newer run has finished."
 NOT_KEPT = "The task has finished, and its result is no longer kept."
 MAX_EVICTIONS = 2 * MAX_EXPIRIES_PER_APPLY
 """The `effort` that one entry spends on evicting tasks. It is as many as one entry can finish."""
@@ -186,6 +199,7 @@ def interned(task: Task) -> Task:
         queue=intern(task.queue),
         host=intern(task.host),
         worker=intern(task.worker),
+        schedule=task.schedule and intern(task.schedule),
         run_at_ms=_interned_ms(task.run_at_ms),
         created_ms=_interned_ms(task.created_ms),
         updated_ms=_interned_ms(task.updated_ms),
@@ -193,7 +207,7 @@ def interned(task: Task) -> Task:
     )
 
 
-def _as_pushed(number: int, new: NewTask, now: int) -> Task:
+def _as_pushed(number: int, new: NewTask, schedule: str | None, now: int) -> Task:
     return Task(
         number,
         intern(new.queue or DEFAULT_QUEUE),
@@ -213,12 +227,13 @@ def _as_pushed(number: int, new: NewTask, now: int) -> Task:
         now,
         now,
         0,  # finished_ms
+        schedule,
     )
 
 
 def _stand_in(number: int, new: NewTask, state: TaskState, now: int) -> Task:
     """Return the answer to a push of `new`, whose key belongs to a task that has gone."""
-    task = replace(_as_pushed(number, new, now), state=state)
+    task = replace(_as_pushed(number, new, None, now), state=state)
     return _finished(task, state, now, result=b"", error=NOT_KEPT) if task.is_finished else task
 
 
@@ -234,6 +249,14 @@ def _refusal_unless_runs(tasks: Sequence[NewTask], reserved: Collection[str]) ->
     return None
 
 
+def _ending_of_failure(report: commands.FailTask) -> Ending:
+    if isinstance(report, commands.FailWithEnding):
+        return report.ending
+    return (
+        Ending.NONE if isinstance(report, commands.PostponeTask) else ending_of_error(report.error)
+    )
+
+
 def _lease_refusal(task: Task, task_id: str, token: int, now: int) -> Refusal | None:
     if token != task.token or not task.lease_expires_ms:
         return Refusal(
@@ -244,7 +267,10 @@ def _lease_refusal(task: Task, task_id: str, token: int, now: int) -> Refusal | 
     return None
 
 
-def _finished(task: Task, state: TaskState, now: int, result: bytes, error: str) -> Task:
+def _finished(
+    task: Task, state: TaskState, now: int, result: bytes, error: str, ending: Ending | None = None
+) -> Task:
+    """Without an `ending`, the task keeps that of its last attempt."""
     return replace(
         task,
         state=state,
@@ -253,6 +279,7 @@ def _finished(task: Task, state: TaskState, now: int, result: bytes, error: str)
         error=error,
         updated_ms=now,
         finished_ms=now,
+        ending=task.ending if ending is None else ending,
     )
 
 
@@ -276,7 +303,9 @@ class Queue:
         self.order.add(tasks)
         self.detached = DetachedTasks()
         self.dead = DeadTasks()
-        self.failed = FailedTasks(self.table)
+        self.level: QueueLevel | None = next(iter(of.get(QueueLevel, ())), None)
+        """None below feature level 13."""
+        self.failed = FailedTasks(self.table, is_level_13=self.level is not None)
         self._add_failed(tasks)
         self.finished = FinishedTasks(self.table, self.index.periods)
         self.finished.load(tasks)
@@ -284,8 +313,7 @@ class Queue:
         self.successes = Successes()
         self.passing_bytes = sum(map(footprint.of_passing, tasks))
         """What the leased tasks count, and the errors of those that wait (`reserves`)."""
-        self.level: QueueLevel | None = next(iter(of.get(QueueLevel, ())), None)
-        """None below feature level 13."""
+        self.streaks = Streaks()
         self.retention: TaskRetention | None = next(iter(of.get(TaskRetention, ())), None)
         """None below feature level 12, where finished tasks have no share of the limit."""
         self.changes = 0
@@ -304,8 +332,8 @@ class Queue:
         """Called with each task that is removed."""
         self.is_payload_remembered: Callable[[int], bool] = lambda number: False
         """Tells whether the stored answer to a request holds the payload of this task."""
-        self.reserved: Callable[[], Collection[str]] = lambda: ()
-        """Returns the queues of the services that have a schedule (`state.cluster.schedules`)."""
+        self.reserved: Callable[[], Mapping[str, Schedule]] = dict
+        """Returns the services' schedules by queue (`state.cluster.schedules`)."""
         for kind, (_, load) in self._side_tables().items():
             for record in of.get(kind, ()):
                 load(record)
@@ -353,7 +381,9 @@ class Queue:
         self.retention_ms = old.retention_ms
         self.keeping = old.keeping
         self.retention = old.retention
-        self.level = old.level
+        self.reserved = old.reserved
+        if old.level is not None:
+            self.begin_level_13()
         if old.retention is not None and not self.order.hosts.records:
             self.order.begin()  # The tasks may be from below feature level 12.
         self.table.observe = old.table.observe
@@ -398,7 +428,48 @@ class Queue:
             self.order.begin()
 
     def begin_level_13(self) -> None:
+        """Give the stored tasks their facts. Watchers get no events for that."""
+        if self.level is not None:
+            return
         self.level = QueueLevel(LEVEL_OF_0_12)
+        observe = self.table.observe
+        self.table.observe = None
+        redone = self.failed.redone.snapshot()
+        self.failed = FailedTasks(self.table, is_level_13=True)
+        periods = dict(self.index.periods.records)
+        reserved = self.reserved()
+        for old in self.table.snapshot():
+            new = with_facts(old, periods.get(old.number), reserved)
+            if new is not old:
+                self._replace_facts(old, new)
+            self.failed.add(new)
+        for mark in redone:
+            self.failed.load(mark)
+        self.table.observe = observe
+
+    def _replace_facts(self, old: Task, new: Task) -> None:
+        if old.is_finished:
+            self.finished.remove(old)
+        self.table.put(new.number, new, old)
+        if new.is_finished:
+            self.finished.add(new)
+        self.index.replace_schedule(old, new)
+        self.dead.replace_schedule(old, new)
+
+    def _stated(self, ending: Ending) -> Ending | None:
+        """Return what a task stores for an ending, which below feature level 13 is nothing."""
+        return None if self.level is None else ending
+
+    def _schedule_for(self, push: commands.PushTasks, new: NewTask) -> str | None:
+        """Return what a new task stores for its schedule."""
+        if self.level is None:
+            return None
+        if new.key and new.queue in self.reserved():
+            return intern(new.queue)
+        # The copy of a failed run has a period only in order to stay as long as that run.
+        if isinstance(push, commands.PushPeriod) and not push.schedule.startswith(RETRY_OF):
+            return intern(push.schedule)
+        return ""
 
     def end_entry(self) -> None:
         self.flush()
@@ -484,7 +555,7 @@ class Queue:
                 f"All tasks, finished ones too, take {most_bytes} bytes, the most allowed.",
             )
         if not has_keys:
-            return TasksOutcome(tuple(self._add(tasks, now)), (True,) * len(tasks))
+            return TasksOutcome(tuple(self._add(command, tasks, now)), (True,) * len(tasks))
         if len(tasks) > 1 and not self.format3 and self._keyed_bytes(tasks, now) > MAX_NAMED_BYTES:
             return _NAMED_TASKS_TOO_LARGE
         # An event is known by its id alone, since its tasks have the time at which it arrived.
@@ -493,7 +564,7 @@ class Queue:
             refusal = keys.conflict(command, partial(self._holder, now=now))
             if refusal:
                 return refusal
-        pushed, changed = zip(*[self._push_one(new, now) for new in tasks], strict=True)
+        pushed, changed = zip(*[self._push_one(command, new, now) for new in tasks], strict=True)
         return TasksOutcome(pushed, changed)
 
     def push_by_task(self, command: commands.ByTask, now: int) -> Outcome:
@@ -514,7 +585,8 @@ class Queue:
                 number, state = existing[position]
                 tasks.append(self.table.get(number) or _stand_in(number, new, state, then_ms))
             else:
-                tasks.append(_as_pushed(next(numbers), new, then_ms))
+                schedule = self._schedule_for(push, new)
+                tasks.append(_as_pushed(next(numbers), new, schedule, then_ms))
         return TasksOutcome(tuple(tasks), tuple([it not in existing for it in range(len(tasks))]))
 
     def push_period(self, command: commands.PushPeriod, now: int) -> Outcome:
@@ -528,7 +600,7 @@ class Queue:
         if command.only_newest and added:
             self.flush()
             for task in self._outdated(command.schedule, added):
-                self._finish(task, CANCELLED, now, result=b"", error=REPLACED)
+                self._finish(task, CANCELLED, now, b"", REPLACED, self._stated(Ending.NONE))
         return outcome
 
     def _outdated(self, schedule: str, newest: Sequence[Task]) -> list[Task]:
@@ -576,20 +648,23 @@ class Queue:
                 total_bytes += sizes.setdefault(name, size_bytes)
         return total_bytes
 
-    def _push_one(self, new: NewTask, now: int) -> tuple[Task, bool]:
+    def _push_one(self, push: commands.PushTasks, new: NewTask, now: int) -> tuple[Task, bool]:
         """Add a task unless another holds its key. Return the task, and whether it is new."""
         if new.key and (holder := self._holder(new.queue or DEFAULT_QUEUE, new.key, now)):
             if isinstance(holder, SpentKey):
                 return _stand_in(holder.number, new, DONE, now), False
             return holder, False
-        (task,) = self._add((new,), now)
+        (task,) = self._add(push, (new,), now)
         if new.key:
             self.index.hold_key(task)
         return task, True
 
-    def _add(self, tasks: Sequence[NewTask], now: int) -> list[Task]:
+    def _add(self, push: commands.PushTasks, tasks: Sequence[NewTask], now: int) -> list[Task]:
         """Add all tasks. If one raises an exception, nothing has changed."""
-        added = [_as_pushed(n, new, now) for n, new in enumerate(tasks, self.last_task + 1)]
+        added = [
+            _as_pushed(number, new, self._schedule_for(push, new), now)
+            for number, new in enumerate(tasks, self.last_task + 1)
+        ]
         for task in added:
             self.index.count(task.queue, RECORD_OVERHEAD_BYTES + len(task.payload))
         self.last_task += len(added)
@@ -639,7 +714,7 @@ class Queue:
             if number is None:
                 break
             task = self.table[number]
-            # To a worker that cannot collect detached work, this error says that it may have run.
+            # A worker that cannot collect detached work is told that the work may have been done.
             is_uncollectable = not detaches and self.detached.has_begun(task)
             is_alone = is_ahead and self.is_claimed_alone(task)
             if is_alone and claimed:
@@ -653,6 +728,7 @@ class Queue:
                 lease_expires_ms=now + command.lease_ms,
                 error=lease_expiry(task.worker) if is_uncollectable else task.error,
                 updated_ms=now,
+                ending=self._stated(Ending.UNKNOWN) if is_uncollectable else task.ending,
                 has_used_reserve=False,
             )
             claimed_bytes += task.size_bytes if self.format3 else leased.answer_bytes
@@ -679,7 +755,8 @@ class Queue:
                 yield number
                 continue
             # An expired lease goes on saying that the last attempt may have succeeded.
-            error = task.error if is_lease_expiry(task.error) else OVERTAKEN.format(later=later)
+            is_unknown = ending_of(task) is Ending.UNKNOWN
+            error = task.error if is_unknown else OVERTAKEN.format(later=later)
             self._finish(task, DEAD, now, result=b"", error=error)
             left -= effort(task.size_bytes)
 
@@ -756,10 +833,22 @@ class Queue:
     def _done(self, task: Task, command: commands.AckTask, now: int) -> Outcome:
         if self.retention is None and self._has_grown_too_much and command.result != b"null":
             return _NO_ROOM_FOR_TEXT
-        outcome = self._finish(task, DONE, now, result=command.result, error=command.error_text)
+        ending = self._note_ack(task, command, now)
+        outcome = self._finish(task, DONE, now, command.result, command.error_text, ending)
+        if task.schedule:
+            self._cancel_outdated_runs(task.queue, now)
         if self.dead.outstanding and (task.queue, task.host) in self.dead.outstanding:
             self._make_good(outcome.tasks[0])
         return outcome
+
+    def _note_ack(self, task: Task, ack: commands.AckTask, now: int) -> Ending | None:
+        """Count an ack in its queue's streak, and return the ending that the task stores."""
+        if isinstance(ack, commands.AckWithEnding):
+            ending = ack.ending
+        else:
+            ending = ending_of_result(ack.result)
+        self.streaks.note(task, ending, now)
+        return self._stated(ending)
 
     def _make_good(self, done: Task) -> None:
         """Settle the dead tasks whose work `done` has done. One that was only kept is removed."""
@@ -767,7 +856,7 @@ class Queue:
             return
         while self._making_good_left > 0:
             task = self.dead.redone_by(done, self.table)
-            if task is None or exit_code_of(done) != 0:
+            if task is None or (has_failed(done) if self.level else exit_code_of(done) != 0):
                 return
             self._making_good_left -= effort(task.size_bytes + done.size_bytes)
             if self.dead.is_kept(task):
@@ -786,8 +875,8 @@ class Queue:
             return task
         if self.is_payload_remembered(task.number):
             return self.ack(command, now)
-        done = replace(_finished(task, DONE, now, command.result, error=""), payload=b"null")
-        return self._change(task, done)
+        done = _finished(task, DONE, now, command.result, "", self._note_ack(task, command, now))
+        return self._change(task, replace(done, payload=b"null"))
 
     def fail(self, command: commands.FailTask, now: int, has_room: bool = True) -> Outcome:
         """`has_room` says that the state has room for the whole error."""
@@ -796,18 +885,30 @@ class Queue:
             return task
         if self._has_grown_too_much and command.error and self.level is None:
             return _NO_ROOM_FOR_TEXT
-        if self._has_grown_too_much or not has_room:
-            command = replace(command, error=shortened(command.error))
+        ending = _ending_of_failure(command)
+        self.streaks.note(task, ending, now)
+        if self._has_grown_too_much and self.level is not None:
+            has_room = False
+        error = command.error if has_room else shortened(command.error)
+        outcome = self._end_attempt(task, command, error, self._stated(ending), now)
+        if task.schedule:
+            self._cancel_outdated_runs(task.queue, now)
+        return outcome
+
+    def _end_attempt(
+        self, task: Task, command: commands.FailTask, error: str, ending: Ending | None, now: int
+    ) -> Outcome:
         attempt = task.attempt
         if isinstance(command, commands.PostponeTask):
             attempt -= 1
             self.order.move(task, self.order.place_ms(task))
         elif self.detached.is_cancelled(task):
-            return self._finish(task, CANCELLED, now, result=b"", error=command.error)
+            return self._finish(task, CANCELLED, now, b"", error, ending)
         else:
             self.detached.forget(task)
-        if attempt >= task.max_attempts:
-            return self._finish(task, DEAD, now, result=b"", error=command.error)
+        is_final = ending is Ending.FAILED and self._runs_like_cron(task.queue)
+        if attempt >= task.max_attempts or is_final:
+            return self._finish(task, DEAD, now, b"", error, ending)
         delay_ms = command.retry_after_ms
         if delay_ms is None:
             delays_ms = entries_format3.BACKOFF_MS if self.format3 else BACKOFF_MS
@@ -818,10 +919,25 @@ class Queue:
             run_at_ms=now + delay_ms,
             attempt=attempt,
             lease_expires_ms=0,
-            error=command.error,
+            error=error,
             updated_ms=now,
+            ending=ending,
         )
         return self._change(task, waiting)
+
+    def _runs_like_cron(self, queue: str) -> bool:
+        schedule = self.reserved().get(queue)
+        return schedule is not None and not schedule.repeats_failures
+
+    def _cancel_outdated_runs(self, queue: str, now: int) -> None:
+        """Cancel the interrupted runs that wait, although a newer run has finished."""
+        if not self._runs_like_cron(queue):
+            return
+        newest = self.index.bucket(queue, ANY).last_of(DONE, DEAD)
+        for number in [*islice(self.index.numbers_after(0, queue, PENDING, ANY), MAX_SWEPT_TASKS)]:
+            task = self.table[number]
+            if number < newest and task.attempt:
+                self._finish(task, CANCELLED, now, result=b"", error=OUTDATED)
 
     @property
     def _has_grown_too_much(self) -> bool:
@@ -856,7 +972,7 @@ class Queue:
         if not self.detached.has_begun(task):
             return self._finish(task, CANCELLED, now, result=b"", error=task.error)
         if command.abandons:
-            return self._finish(task, CANCELLED, now, result=b"", error=ABANDONED)
+            return self._finish(task, CANCELLED, now, b"", ABANDONED, self._stated(Ending.UNKNOWN))
         return self._ask_for_stop(task, now)
 
     def _ask_for_stop(self, task: Task, now: int) -> Outcome:
@@ -868,7 +984,14 @@ class Queue:
             return TasksOutcome((task,), (False,))
         self.detached.cancel(task)
         self.order.move(task, self.order.place_ms(task))
-        offered = replace(task, state=PENDING, run_at_ms=now, error=AWAITS_STOP, updated_ms=now)
+        offered = replace(
+            task,
+            state=PENDING,
+            run_at_ms=now,
+            error=AWAITS_STOP,
+            updated_ms=now,
+            ending=self._stated(Ending.NONE),
+        )
         if task.state is LEASED:
             offered = replace(offered, attempt=task.attempt - 1, lease_expires_ms=now)
         return self._change(task, offered)
@@ -900,6 +1023,7 @@ class Queue:
             error="",
             updated_ms=now,
             finished_ms=0,
+            ending=self._stated(Ending.NONE),
         )
         place_ms = min(self.order.place_ms(task), now) if command.in_place else None
         self.order.move(task, place_ms)
@@ -1122,16 +1246,25 @@ class Queue:
 
         The attempt counts, unless the next worker can go on with it.
         """
-        error = lease_expiry(task.worker)
+        lost = replace(
+            task,
+            state=PENDING,
+            error=lease_expiry(task.worker),
+            updated_ms=now,
+            ending=self._stated(Ending.UNKNOWN),
+        )
         if self.detached.get(task):
-            waiting = replace(task, state=PENDING, error=WORKER_VANISHED, updated_ms=now)
-            self._replace(task, replace(waiting, attempt=task.attempt - 1))
+            lost = replace(
+                lost,
+                error=WORKER_VANISHED,
+                attempt=task.attempt - 1,
+                ending=self._stated(Ending.NONE),
+            )
         elif task.attempt >= task.max_attempts:
-            dead = replace(task, state=DEAD, error=error, updated_ms=now, finished_ms=now)
-            self._replace(task, dead)
-        else:
-            waiting = replace(task, state=PENDING, error=error, updated_ms=now)
-            self._replace(task, waiting)
+            lost = replace(lost, state=DEAD, finished_ms=now)
+        self._replace(task, lost)
+        if task.schedule:
+            self._cancel_outdated_runs(task.queue, now)
 
     # Reading.
 
@@ -1179,9 +1312,15 @@ class Queue:
         return _lease_refusal(task, task_id, token, now) or task
 
     def _finish(
-        self, task: Task, state: TaskState, now: int, result: bytes, error: str
+        self,
+        task: Task,
+        state: TaskState,
+        now: int,
+        result: bytes,
+        error: str,
+        ending: Ending | None = None,
     ) -> TasksOutcome:
-        return self._change(task, _finished(task, state, now, result, error))
+        return self._change(task, _finished(task, state, now, result, error, ending))
 
     def _remove(self, number: int) -> Task:
         task = self.table[number]

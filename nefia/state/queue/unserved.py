@@ -14,7 +14,8 @@ from collections.abc import Iterator
 from attrs import frozen
 
 from nefia.state.commands import NO_HOST, OWN_QUEUE_PREFIX
-from nefia.state.queue.index import ANY, DEAD, DONE, LEASED, READY, is_scheduled
+from nefia.state.queue.facts import is_scheduled
+from nefia.state.queue.index import ANY, DEAD, DONE, LEASED, READY
 from nefia.state.queue.tasks import Queue
 from nefia.state.records import Task
 

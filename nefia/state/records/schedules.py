@@ -1,6 +1,9 @@
 """How far each service's `schedule` has got (`state.cluster.schedules`)."""
 
+from typing import Annotated
+
 from nefia.state import limits, validation
+from nefia.state.levels import Since
 from nefia.state.records.record import Record, Restore, Stored, Value
 from nefia.state.validation import between
 
@@ -29,6 +32,8 @@ class Schedule(Value, Record, frozen=True):
     """How many runs were missed since the last hour in which none was."""
     missed_ms: int = 0
     """When the last of those was noticed."""
+    repeats_failures: Annotated[bool, Since(13)] = True
+    """If False, only an interrupted run is tried again, and not once a newer run has finished."""
 
     def check(self) -> None:
         validation.not_empty("service", self.service)

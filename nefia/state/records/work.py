@@ -6,6 +6,7 @@ from typing import Annotated, TypeAlias
 from attrs import frozen
 from msgspec.structs import force_setattr
 
+from nefia.api.task_facts import Ending
 from nefia.base.errors import InvalidArgument
 from nefia.base.feature_levels import LEVEL_OF_0_12
 from nefia.state import limits, validation
@@ -24,6 +25,8 @@ from nefia.state.validation import between, sorted_labels
 MAX_DIGEST_BYTES = 32
 """The longest digest in a `SpentKey`."""
 SUCCESSES_IN_BLOCK = 1024
+FACTS_BYTES = 36
+"""What a task's `ending` and an empty `schedule` take in an answer."""
 
 
 class Session(Value, Record, frozen=True):
@@ -126,12 +129,17 @@ class Task(Value, Record, frozen=True):
     updated_ms: int
     finished_ms: int
     """The time at which the task became done, dead or cancelled."""
+    schedule: Annotated[str | None, Since(13)] = None
+    """The schedule whose run it is; "" if there is none. Read it with `queue.facts.schedule_of`."""
+    ending: Annotated[Ending | None, Since(13)] = None
+    """How its last attempt has ended. Read it with `queue.facts.ending_of`."""
     has_used_reserve: Annotated[bool, Since(13)] = False
     """True if the newest attempt has made its one push into a full state (`queue.reserves`)."""
 
     def level_of_values(self) -> int:
         """This is quicker than the general way, and each task of a snapshot is asked."""
-        return LEVEL_OF_0_12 if self.has_used_reserve else 0
+        has_facts = self.schedule is not None or self.ending is not None
+        return LEVEL_OF_0_12 if has_facts or self.has_used_reserve else 0
 
     def check(self) -> None:
         validation.task_options(self.queue, self.host, self.priority, 0, self.max_attempts)
@@ -146,6 +154,8 @@ class Task(Value, Record, frozen=True):
             validation.text_bytes("error", self.error, limits.MAX_ERROR_BYTES)
         if self.worker:
             validation.printable("worker", self.worker)
+        if self.schedule:
+            validation.printable("schedule", self.schedule, limits.MAX_KEY_BYTES)
         self.check_times()
         if not self._is_possible:
             raise InvalidArgument(
@@ -169,6 +179,7 @@ class Task(Value, Record, frozen=True):
             and 0 <= self.attempt <= self.max_attempts
             and 0 <= self.created_ms <= self.updated_ms
             and bool(self.worker) is claimed
+            and (bool(self.key) or not self.schedule)
             and (claimed or not (self.attempt or self.lease_expires_ms))
             and self.finished_ms == (self.updated_ms if self.is_finished else 0)
             and bool(self.result) is (self.state is DONE)
@@ -189,7 +200,10 @@ class Task(Value, Record, frozen=True):
     def answer_bytes(self) -> int:
         """A close upper bound of the task's size in an answer."""
         texts = self.queue, self.host, self.key, self.worker, self.error
-        return size_in_answer(*texts) + len(self.payload) + len(self.result)
+        size_bytes = size_in_answer(*texts) + len(self.payload) + len(self.result)
+        if self.schedule is None:
+            return size_bytes  # Below feature level 13, a claim ends by this size.
+        return size_bytes + FACTS_BYTES + MAX_JSON_BYTES_PER_CHARACTER * len(self.schedule)
 
     @property
     def size_bytes(self) -> int:

@@ -13,7 +13,7 @@ import pytest
 import trio
 from mcp.client import Client
 
-from nefia.api.queue import DROPPED, NOT_BEGUN
+from nefia.api.task_facts import DROPPED, NOT_BEGUN, OUTCOME_UNKNOWN
 from nefia.base.errors import NoLeader, OutcomeUnknown
 from nefia.cli.framework import Setup
 from nefia.cli.mcp import commands, tools
@@ -21,7 +21,6 @@ from nefia.cli.mcp.models import NOTICE
 from nefia.cli.mcp.reports import NEVER_BEGUN
 from nefia.cli.mcp.server import build
 from nefia.cli.queue.attempts import MAX_OUTPUT_BYTES
-from nefia.cli.queue.result import OUTCOME_UNKNOWN
 from tests.cli.mcp.stdio_agent import done
 from tests.cli.mcp.tools import OF_COMMANDS
 from tests.lab.cluster import new_cluster
