@@ -515,6 +515,9 @@ class QueueDetach(Change[Done]):
     """The text by which a worker finds the work, at most 128 bytes."""
     expected: Duration = AT_ONCE
     """After this time, the notice `command_overdue` is raised. By default, it never is."""
+    term: Integer = 0
+    """A service passes its `NEFIA_TERM`. Its lease then ends as soon as a later leader has the
+    services. Below feature level 13 it is ignored."""
 
 
 NO_RESULT = Json(b"null")

@@ -51,6 +51,7 @@ from nefia.cli.confirmation import confirm
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.output import line, note, show
 from nefia.cli.snapshot import dated, described, named
+from nefia.cli.snapshot.commands_of_hosts import about_commands
 from nefia.cli.units import how_to_start
 from nefia.tls.keystore import write_file
 lazy from nefia.api.remarks.data import AFTER_RECOVERY
@@ -270,6 +271,8 @@ def _show(file: Path, manifest: Manifest, summary: Summary) -> None:
     expired = [peer.name for peer in summary.active_peers(summary.utc_ms) if peer not in active]
     line(f"{file} was made on {manifest.node_id}, and has the state of {dated(summary)}.")
     line(f"It has {counts.get('session', 0)} sessions and {counts.get('task', 0)} tasks.")
+    for sentence in about_commands(summary):
+        line(sentence)
     if keys := counts.get("key_value"):
         line(f"Its key-value store has {keys} keys.")
     line(f"Tunnel peers, besides those in the tunnels' files: {named(sorted(kept))}.")

@@ -224,8 +224,8 @@ class Machine:
             commands.BeginRestore: _weakly(self._begin_restore),
             commands.RestorePart: _weakly(self._restore_part),
             commands.EndRestore: _weakly(self._end_restore),
-            commands.AcquireTenure: self.service_lease.acquire,
-            commands.PledgeTenure: self.service_lease.acquire,
+            commands.AcquireTenure: _weakly(self._acquire_tenure),
+            commands.PledgeTenure: _weakly(self._acquire_tenure),
             commands.ReleaseTenure: self.service_lease.release,
             commands.Remember: self.service_lease.remember,
             commands.PutStatement: self.trials.store,
@@ -478,6 +478,7 @@ class Machine:
             self._queue.begin_level_13()
         self._history.configured(index, term, self.time_ms, configuration)
         if configuration.note.kind == RECOVERED:  # A restore from a backup begins like this too.
+            self._queue.mark_restored()
             self.tunnels.void_after_recovery()
             data.void_after_recovery(self.service_lease, self.time_ms)
         for revoked in configuration.revoked_names:
@@ -485,6 +486,12 @@ class Machine:
             # feature level 6, so older entries apply as before.
             if revoked.index == index and configuration.note.kind == REMOVED:
                 self.tunnels.end_access_from(revoked.node_id)
+
+    def _acquire_tenure(
+        self, command: commands.AcquireTenure | commands.PledgeTenure, now: int
+    ) -> Outcome:
+        self._queue.end_leases_before(command.term, now)
+        return self.service_lease.acquire(command, now)
 
     def _set_retention(self, command: commands.SetRetention, _: int) -> Outcome:
         self._queue.retention_ms = max(command.task_retention_ms, 1)

@@ -71,4 +71,5 @@ def is_unseen(old: Task, new: Task) -> bool:
     """Tell whether a change is no event: a result is cut, or the state makes a note in a task."""
     if old.state is not new.state:
         return False
-    return old.state is TaskState.DONE or new.has_used_reserve > old.has_used_reserve
+    is_note = new.has_used_reserve > old.has_used_reserve or new.is_restored > old.is_restored
+    return old.state is TaskState.DONE or is_note

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from nefia.admin.views import Views
 from nefia.api.parameters import json_bytes
+from nefia.api.task_facts import Ending
 from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.state import codec, commands, limits
 from nefia.state.application import hosted

@@ -26,7 +26,7 @@ from nefia.api.sockets import MAX_LINE_BYTES
 from nefia.api.task_facts import Ending
 from nefia.base.errors import NoLeader, NotLeader, OutcomeUnknown, Overloaded
 from nefia.base.fairness import YieldBudget
-from nefia.base.feature_levels import TRIALS_LEVEL
+from nefia.base.feature_levels import LEVEL_OF_0_12, TRIALS_LEVEL
 from nefia.client.attempts import is_temporary, pauses
 from nefia.state import footprint
 from nefia.state.commands import (
@@ -352,7 +352,8 @@ class QueueActions:
 
     @proposes(api.QueueDetach, lambda *_: Done())
     def detach(self, request: api.QueueDetach) -> Command:
-        return DetachTask(request.id, request.token, request.handle, request.expected.ms)
+        term = request.term if self._node.replica.feature_level >= LEVEL_OF_0_12 else 0
+        return DetachTask(request.id, request.token, request.handle, request.expected.ms, term)
 
     @proposes(api.QueueAck, _changed_task)
     def ack(self, request: api.QueueAck) -> Command:

@@ -14,7 +14,7 @@ import math
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 
@@ -81,6 +81,8 @@ class HostCommand(Attempts):
     connections: Connections
     expected_seconds: float
     """After this time a command raises a notice. With 0, none does."""
+    term: int = 0
+    """The term of the service that this worker is, if it is one."""
     _is_leaving: threading.Event = field(default_factory=threading.Event)
 
     def begin_stop(self) -> None:
@@ -157,8 +159,7 @@ class _Attempt:
             has_files = "files" in greeting.facts
             handle = Handle(name, greeting.boot if has_files else "")
             if self._work:
-                expected = duration_of("expected", self._command.expected_seconds)
-                self._ask(api.QueueDetach(self._task.id, self._task.token, str(handle), expected))
+                self._store(handle)
             self._check()  # After a freeze, the host's next command may have run.
             self._handle = handle
             self._can_be_taken_over = has_files and self._work is not None
@@ -245,6 +246,15 @@ class _Attempt:
         with abandoned_when(lambda: bool(self._interruption())):
             answer: R = _retried(self._command.client, request)
         return answer
+
+    def _store(self, handle: Handle) -> None:
+        expected = duration_of("expected", self._command.expected_seconds)
+        detach = api.QueueDetach(self._task.id, self._task.token, str(handle), expected)
+        if term := self._command.term:
+            with suppress(InvalidArgument):  # A leader of 0.11.0 lacks that parameter.
+                self._ask(replace(detach, term=term))
+                return
+        self._ask(detach)
 
     def _interruption(self) -> str:
         """Return why this worker has to let go of the task, or ""."""

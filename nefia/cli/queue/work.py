@@ -17,7 +17,7 @@ from nefia.cli.completion import queue_names
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import duration, streaming
 from nefia.cli.output import note
-from nefia.guard import STOP_TIMEOUT
+from nefia.guard import STOP_TIMEOUT, TERM
 lazy from nefia.cli.queue.attempts import Attempts, Secrets
 lazy from nefia.cli.queue.host_command import HostCommand, HostWorker
 lazy from nefia.cli.queue.pool import Pool
@@ -221,12 +221,14 @@ def _on_hosts(
     if expected_seconds and source is not ParameterSource.DEFAULT:
         limit = expected_seconds
         expected_seconds = min(limit + STOPPING_SECONDS, MAX_EXPECTED_SECONDS)
+    term = os.environ.get(TERM, "")
     return HostCommand(
         client=client,
         connections=Connections(SshCommand(ssh), options["keep_connections"]),
         secrets=secrets,
         time_limit=limit,
         expected_seconds=expected_seconds,
+        term=int(term) if term.isascii() and term.isdigit() else 0,
         retry_on=options["retry_on"] or frozenset(),
         retry_after=options["retry_after"],
     )

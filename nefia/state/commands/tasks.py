@@ -332,12 +332,15 @@ class DetachTask(Command, frozen=True, tag=114):
     handle: str
     expected_ms: int
     """How long the work may take before it is overdue; 0 is no limit."""
+    term: Annotated[int, Since(13)] = 0
+    """The worker's term, if it is a service of the leader."""
 
     def check(self) -> None:
         task_id(self.id)
         between("token", self.token, 1, limits.MAX_COUNTED)
         not_empty("handle", self.handle, limits.MAX_HANDLE_BYTES)
         lasts("expected", self.expected_ms, 0, limits.MAX_DELAY_MS)
+        between("term", self.term, 0, limits.MAX_COUNTED)
 
 
 class AckTask(Command, frozen=True, tag=8):

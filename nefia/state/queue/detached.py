@@ -11,6 +11,13 @@ work. The state never reads a handle.
 | a cancellation   | the task is cancelled       | the lease ends, and the next worker stops it |
 | a failed attempt | as for any task             | the handle goes; if cancelled, the task ends |
 | a removal        | as for any task             | it is refused, as for a leased task          |
+| a restore        | its next claim ends it      | the handle stays                             |
+
+A restored task without a handle may have run after its snapshot, and nothing would show that. The
+state learns only from a claim that a queue's tasks are detached. So a restore marks the unfinished
+tasks of all hosts, and the mark matters only to such a claim. Other tasks run at least once.
+
+A new tenure ends the leases of the last one's services at once, since those have been stopped.
 
 The records count nothing against the state's limit. They are small, and last only while work runs.
 """
@@ -28,6 +35,7 @@ from nefia.state.tables import Table
 WORKER_VANISHED = "Its worker has vanished, and the next one takes over."
 AWAITS_STOP = "It is cancelled, and a worker has yet to stop its work."
 ABANDONED = "It was abandoned, so its work may still run."
+RESTORED = "It is not started, since a restore has brought it back, and it may have run already."
 
 
 class DetachedTasks:
@@ -49,6 +57,10 @@ class DetachedTasks:
         """Yield the work that should have ended by now."""
         return (each for each in self.table.records.values() if 0 < each.overdue_ms <= now)
 
+    def begun_before(self, term: int) -> list[int]:
+        """Return the numbers of the tasks whose work a service of an earlier term has begun."""
+        return sorted(each.number for each in self.table.records.values() if 0 < each.term < term)
+
     def load(self, record: Detached, task: Task | None) -> None:
         """Add a record of a snapshot. One that belongs to no unfinished task is dropped."""
         if task is not None and not task.is_finished:
@@ -65,7 +77,9 @@ class DetachedTasks:
 
     def begin(self, task: Task, command: DetachTask, now: int) -> None:
         overdue_ms = now + command.expected_ms if command.expected_ms else 0
-        record = Detached(task.number, command.handle, now, overdue_ms, self.is_cancelled(task))
+        record = Detached(
+            task.number, command.handle, now, overdue_ms, self.is_cancelled(task), command.term
+        )
         self.table.put(task.number, record)
 
     def cancel(self, task: Task) -> None:

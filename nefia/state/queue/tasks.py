@@ -80,7 +80,13 @@ from nefia.state.migrations import entries_format3
 from nefia.state.migrations.task_facts import with_facts
 from nefia.state.queue import keys
 from nefia.state.queue.dead import DeadTasks
-from nefia.state.queue.detached import ABANDONED, AWAITS_STOP, WORKER_VANISHED, DetachedTasks
+from nefia.state.queue.detached import (
+    ABANDONED,
+    AWAITS_STOP,
+    RESTORED,
+    WORKER_VANISHED,
+    DetachedTasks,
+)
 from nefia.state.queue.facts import ending_of, exit_code_of, has_failed, is_scheduled
 from nefia.state.queue.failed import FailedTasks, cut, shortened
 from nefia.state.queue.finished import FinishedTasks
@@ -249,6 +255,10 @@ def _refusal_unless_runs(tasks: Sequence[NewTask], reserved: Collection[str]) ->
     return None
 
 
+def _detaches(claim: commands.ClaimTasks) -> bool:
+    return isinstance(claim, commands.ClaimInSlot) and claim.detaches
+
+
 def _ending_of_failure(report: commands.FailTask) -> Ending:
     if isinstance(report, commands.FailWithEnding):
         return report.ending
@@ -382,11 +392,37 @@ class Queue:
         self.keeping = old.keeping
         self.retention = old.retention
         self.reserved = old.reserved
+        if old.retention is not None and self._may_be_from_below_level_12:
+            self.order.begin()
         if old.level is not None:
             self.begin_level_13()
-        if old.retention is not None and not self.order.hosts.records:
-            self.order.begin()  # The tasks may be from below feature level 12.
+            self.mark_restored()
         self.table.observe = old.table.observe
+
+    @property
+    def _may_be_from_below_level_12(self) -> bool:
+        """A later state without any order has only queues that keep none."""
+        if self.order.hosts.records:
+            return False
+        return not any(task.level_of_values() for task in self.table.snapshot())
+
+    def mark_restored(self) -> None:
+        """Note that the unfinished tasks of all hosts may have run since (`detached`)."""
+        if self.level is None:
+            return
+        for queue, host in self.index.hosts():
+            for state in () if queue.startswith(commands.OWN_QUEUE_PREFIX) else _UNFINISHED:
+                for number in self.index.numbers_after(0, queue, state, host):
+                    task = self.table[number]
+                    if not self.detached.has_begun(task):
+                        self.table.put(number, replace(task, is_restored=True), task)
+
+    def end_leases_before(self, term: int, now: int) -> None:
+        """Offer the detached tasks of an ended tenure's services to the next worker."""
+        for number in self.detached.begun_before(term):
+            task = self.table[number]
+            if task.state is LEASED:
+                self._lose_lease(task, now)
 
     def insert(self, tasks: Sequence[Task], periods: Sequence[Period] = ()) -> None:
         """Add restored tasks whose numbers are not in use."""
@@ -695,25 +731,14 @@ class Queue:
 
     def claim(self, command: commands.ClaimTasks, now: int) -> Outcome:
         """Lease ready tasks. It stops early if the answer gets too large, but not before one."""
-        among = [each for host in command.hosts for each in self.ready(command.queue, host)]
         worker = intern(command.worker)
         claimed: list[Task] = []
         claimed_bytes = 0
         is_ahead = isinstance(command, commands.ClaimInSlot)
         is_in_order = isinstance(command, commands.ClaimInOrder)
-        in_order = self._in_order(command, now)
-        detaches = isinstance(command, commands.ClaimInSlot) and command.detaches
-        takes_oldest = self.format3 or command.takes_oldest
-        for taken in range(min(command.limit, MAX_CLAIM_TASKS, self.leases_left(command))):
-            if is_in_order:
-                number = next(in_order, None)
-            elif takes_oldest:
-                number = oldest_to_claim(among)
-            else:
-                number = next_to_claim(among, command.rotation + taken)
-            if number is None:
-                break
-            task = self.table[number]
+        detaches = _detaches(command)
+        most = min(command.limit, MAX_CLAIM_TASKS, self.leases_left(command))
+        for task in islice(self._claimable(command, now), max(most, 0)):
             # A worker that cannot collect detached work is told that the work may have been done.
             is_uncollectable = not detaches and self.detached.has_begun(task)
             is_alone = is_ahead and self.is_claimed_alone(task)
@@ -745,20 +770,43 @@ class Queue:
                 break
         return TasksOutcome(tuple(claimed), (True,) * len(claimed))
 
-    def _in_order(self, command: commands.ClaimTasks, now: int) -> Iterator[int]:
-        """Yield the tasks to claim. A retry that would undo a later command dies instead."""
+    def _claimable(self, command: commands.ClaimTasks, now: int) -> Iterator[Task]:
+        """Yield the tasks to claim. One that must not begin any more dies instead."""
+        among = [each for host in command.hosts for each in self.ready(command.queue, host)]
+        taken = 0
         left = MAX_SWEPT_TASKS
-        while left > 0 and (number := self.order.next_to_claim(command.queue, command.hosts)):
+        while left > 0 and (number := self._next_to_claim(command, among, taken)):
             task = self.table[number]
-            later = self.order.too_late_after(task)
-            if later is None or self.detached.get(task):
-                yield number
-                continue
-            # An expired lease goes on saying that the last attempt may have succeeded.
-            is_unknown = ending_of(task) is Ending.UNKNOWN
-            error = task.error if is_unknown else OVERTAKEN.format(later=later)
-            self._finish(task, DEAD, now, result=b"", error=error)
-            left -= effort(task.size_bytes)
+            if self._gives_up(command, task, now):
+                left -= effort(task.size_bytes)
+            else:
+                yield task
+                taken += 1
+
+    def _next_to_claim(
+        self, command: commands.ClaimTasks, among: Sequence[ReadyTasks], taken: int
+    ) -> int | None:
+        if isinstance(command, commands.ClaimInOrder):
+            return self.order.next_to_claim(command.queue, command.hosts)
+        if self.format3 or command.takes_oldest:
+            return oldest_to_claim(among)
+        return next_to_claim(among, command.rotation + taken)
+
+    def _gives_up(self, claim: commands.ClaimTasks, task: Task, now: int) -> bool:
+        """Make a task dead if it could run twice, or undo a later command. Tell whether it is."""
+        if task.is_restored and _detaches(claim) and not self.detached.has_begun(task):
+            self._finish(task, DEAD, now, b"", RESTORED, Ending.UNKNOWN)
+            return True
+        if not isinstance(claim, commands.ClaimInOrder):
+            return False
+        later = self.order.too_late_after(task)
+        if later is None or self.detached.get(task):
+            return False
+        # An expired lease goes on saying that the last attempt may have succeeded.
+        is_unknown = ending_of(task) is Ending.UNKNOWN
+        error = task.error if is_unknown else OVERTAKEN.format(later=later)
+        self._finish(task, DEAD, now, result=b"", error=error)
+        return True
 
     def leases_left(self, claim: commands.ClaimTasks) -> int:
         """Return how many more tasks the reserve for results allows to be leased."""
@@ -1023,6 +1071,7 @@ class Queue:
             error="",
             updated_ms=now,
             finished_ms=0,
+            is_restored=False,
             ending=self._stated(Ending.NONE),
         )
         place_ms = min(self.order.place_ms(task), now) if command.in_place else None
@@ -1251,6 +1300,7 @@ class Queue:
             state=PENDING,
             error=lease_expiry(task.worker),
             updated_ms=now,
+            lease_expires_ms=min(task.lease_expires_ms, now),
             ending=self._stated(Ending.UNKNOWN),
         )
         if self.detached.get(task):

@@ -135,11 +135,13 @@ class Task(Value, Record, frozen=True):
     """How its last attempt has ended. Read it with `queue.facts.ending_of`."""
     has_used_reserve: Annotated[bool, Since(13)] = False
     """True if the newest attempt has made its one push into a full state (`queue.reserves`)."""
+    is_restored: Annotated[bool, Since(13)] = False
+    """True if a restore has brought it back, so its work may be done (`queue.detached`)."""
 
     def level_of_values(self) -> int:
         """This is quicker than the general way, and each task of a snapshot is asked."""
         has_facts = self.schedule is not None or self.ending is not None
-        return LEVEL_OF_0_12 if has_facts or self.has_used_reserve else 0
+        return LEVEL_OF_0_12 if has_facts or self.has_used_reserve or self.is_restored else 0
 
     def check(self) -> None:
         validation.task_options(self.queue, self.host, self.priority, 0, self.max_attempts)
@@ -396,12 +398,15 @@ class Detached(Value, Record, frozen=True):
     """When the work should have ended; 0 if it may take any time."""
     is_cancelled: bool
     """True if the work is to be stopped."""
+    term: Annotated[int, Since(13)] = 0
+    """The term in which the work began, if its worker was a service of the leader."""
 
     def check(self) -> None:
         between("number", self.number, 1, limits.MAX_COUNTED)
         validation.printable("handle", self.handle, limits.MAX_HANDLE_BYTES)
         between("since_ms", self.since_ms, 0, limits.MAX_TIME_MS)
         between("overdue_ms", self.overdue_ms, 0, limits.MAX_TIME_MS + limits.MAX_DELAY_MS)
+        between("term", self.term, 0, limits.MAX_COUNTED)
 
 
 AboutTasks: TypeAlias = (

@@ -17,10 +17,12 @@ from attrs import frozen
 from nefia.base.container import VOLUME, is_container
 from nefia.base.errors import DataDamaged, InvalidArgument, NefiaError, NotFound, Permission
 from nefia.base.text import format_second
+from nefia.state.commands import OWN_QUEUE_PREFIX
 from nefia.state.consistency import checked
 from nefia.state.limits import MAX_UTC_MS
 from nefia.state.records import (
     Counters,
+    Detached,
     Event,
     PeerState,
     Task,
@@ -54,6 +56,8 @@ class Summary:
     last_token: int
     peers: tuple[TunnelPeer, ...]
     policies: tuple[TunnelAccess | UnusedNames, ...] = ()
+    commands: int = 0
+    """How many unfinished tasks have a host and no handle (`state.queue.detached`)."""
 
     @property
     def date(self) -> str:
@@ -144,11 +148,16 @@ def summarize(source: Path | bytes) -> Summary:
     """Read and check a whole snapshot, as `opened` finds it. Raises the errors of `save`."""
     peers, last_token, utc_ms = [], 0, 0
     policies: list[TunnelAccess | UnusedNames] = []
+    commands: set[int] = set()
     with opened(source) as (info, records):
         for _, record in records:
             if type(record) is Task:  # Most records are, and `match` is slow.
+                if record.host and not record.is_finished and record.queue[0] != OWN_QUEUE_PREFIX:
+                    commands.add(record.number)
                 continue
             match record:
+                case Detached() if record.handle:
+                    commands.discard(record.number)
                 case Counters():
                     last_token = record.last_token
                 case Event() if record.utc_ms:  # The newest event dates the state's last change.
@@ -162,7 +171,9 @@ def summarize(source: Path | bytes) -> Summary:
     is_time = isinstance(saved_ms, int) and 0 < saved_ms <= MAX_UTC_MS
     changed_ms = utc_ms if 0 < utc_ms <= MAX_UTC_MS else 0
     dated_ms = saved_ms if is_time else changed_ms
-    return Summary(info, dated_ms, changed_ms, last_token, tuple(peers), tuple(policies))
+    return Summary(
+        info, dated_ms, changed_ms, last_token, tuple(peers), tuple(policies), len(commands)
+    )
 
 
 @contextmanager
