@@ -1,6 +1,7 @@
 """The portal's routes, and the pages for what goes wrong on any of them."""
 
 from functools import partial
+from urllib.parse import urlencode
 
 import structlog
 from starlette.applications import Starlette
@@ -175,6 +176,9 @@ def _refused(site: Site, request: Request, reason: str) -> Response:
         return site.page(request, "used", 410, state=reason, seed_digest="")
     if reason == "no_such_person":
         return site.problem(request, 404, "There is no such person", "Look among the people.")
+    if reason == "shared_name":
+        choices = f"/?{urlencode({'search': request.query_params.get('name', '')})}"
+        return site.redirect(choices, words.refusal(reason), "warn")
     if reason == "no_such_peer":
         return site.problem(request, 404, "There is no such device", "It may have been removed.")
     return site.problem(request, 403, "This is not possible", words.refusal(reason))

@@ -33,10 +33,10 @@ async def _take(visit: Visit, *, assigns: bool) -> Response:
     shown = [(it.public_key, it.person_id, it.after and it.after.group) for it in first.results]
     leavers = gains.leavers_among([each.handover for each in first.results], shown)
     has_answer = assigns and visit.form["leavers"] == leavers
-    in_use = [it.device for it in first.results if it.handover and it.handover.needs_choice]
+    in_use = [it.public_key for it in first.results if it.handover and it.handover.needs_choice]
     keeps = not (has_answer and visit.form["in_use"] == "end")
     rows = zip(listed, first.results, strict=True)
-    listed = tuple(_with_options(asked, result, keeps=keeps) for asked, result in rows)
+    listed = tuple(_with_options(_as_shown(asked, it), it, keeps=keeps) for asked, it in rows)
     preview = await visit.site.ask(api.PortalAssignMany(visit.secret, listed, dry_run=True))
     is_decided = has_answer and (not in_use or visit.form["in_use"] in ("keep", "end"))
     is_confirmed = is_decided and not gains.needs_answer(visit, preview.regroupings)
@@ -61,6 +61,14 @@ async def _take(visit: Visit, *, assigns: bool) -> Response:
         in_use=in_use,
         digest=gains.digest_of(preview.regroupings),
     )
+
+
+def _as_shown(asked: api.Assignment, result: api.AssignmentResult) -> api.Assignment:
+    """Name the device and the person of the preview, since a name may pass on before the change."""
+    if result.problem or not (result.public_key and result.person_id):
+        return asked
+    person = asked.person if result.is_new_person else result.person_id
+    return replace(asked, device=result.public_key, person=person)
 
 
 def _with_options(

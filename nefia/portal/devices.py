@@ -15,9 +15,9 @@ from starlette.responses import JSONResponse, Response
 from nefia.api.hub import portal as api
 from nefia.api.hub.access import described
 from nefia.api.hub.access_answers import Advice
-from nefia.api.hub.people import LOST, Person, PortalPerson
+from nefia.api.hub.people import LOST, Person
 from nefia.api.values import Duration
-from nefia.base.errors import InvalidArgument, NefiaError, NotFound
+from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound
 from nefia.base.text import MAX_PEER_NAME_CHARACTERS
 from nefia.portal import gains, handout, words
 from nefia.portal.site import Stale
@@ -95,7 +95,7 @@ async def rotate(visit: Visit) -> Response:
             try:
                 return await _hand_out(visit, request, keys)
             except NotFound:
-                raise Stale(_url_of(_name(visit)), words.OTHER_KEY) from None
+                raise Stale(_list_of_namesakes(visit), words.OTHER_KEY) from None
     return visit.seeded_page("rotate", wrong, device=(await as_seen(visit)).device)
 
 
@@ -114,13 +114,13 @@ async def _hand_out(
     with suppress(NefiaError):  # The change is made, so a failure here must not cost the key.
         advice = (await visit.site.ask(api.PortalShow(visit.secret, made.public_key))).advice
     made = replace(made, name=made.name.removesuffix(f"@{visit.me.person}"))
-    poll = f"/device/connection?{urlencode({'name': made.public_key})}"
+    poll = f"/device/connection?{urlencode({'key': made.public_key})}"
     return handout.page(visit.site, visit.request, made, keys, poll, advice=advice)
 
 
 async def connection(visit: Visit) -> Response:
     try:
-        shown = await _shown(visit)
+        shown = await visit.site.ask(api.PortalShow(visit.secret, visit.query("key")))
     except NotFound:
         return JSONResponse(handout.progress(visit.request, "removed", is_connected=False), 404)
     is_connected = shown.device.connected
@@ -130,44 +130,40 @@ async def connection(visit: Visit) -> Response:
 # One device.
 
 
-def _name(visit: Visit) -> str:
-    if not visit.query("name"):
-        raise api.refusal("no_such_peer")
-    return visit.query("name")
-
-
-def _url_of(name: str) -> str:
-    return f"/device?{urlencode({'name': name})}"
-
-
 def url(device: api.Device) -> str:
-    return _url_of(device.peer.name)
+    return f"/device?{urlencode({'name': device.peer.name, 'key': device.peer.public_key})}"
 
 
-async def _shown(visit: Visit) -> api.DeviceFile:
-    return await visit.site.ask(api.PortalShow(visit.secret, _name(visit)))
+def _list_of_namesakes(visit: Visit) -> str:
+    """Return where to go on without a key. A device that has the name now may be anybody's."""
+    return f"/?{urlencode({'search': visit.query('name')})}"
 
 
 def _seen_key(visit: Visit) -> str:
     """Return the device's key on the page that had this form or link. A typed address has none."""
     key = visit.form["key"] or visit.query("key")
     if visit.submitted and not key:
-        raise Stale(_url_of(_name(visit)), "its form has changed")
+        raise Stale(_list_of_namesakes(visit), "its form has changed")
     return key
 
 
 async def as_seen(visit: Visit) -> api.DeviceFile:
     """Return the device that the visitor has seen. Raises Stale if its key has ended since.
 
-    The name may be a replacement's by now. A change goes by the returned key, so that the state
-    refuses it if that key ends first.
+    An expired device may share its name with another, and a name may pass to a replacement. So a
+    name selects a device only in a typed address, and only if no other device has it. A change goes
+    by the returned key, so that the state refuses it if that key ends first.
     """
     if key := _seen_key(visit):
         try:
             return await visit.site.ask(api.PortalShow(visit.secret, key))
         except NotFound:
-            await visit.refuse_as_stale(_url_of(_name(visit)), words.OTHER_KEY)
-    return await _shown(visit)
+            await visit.refuse_as_stale(_list_of_namesakes(visit), words.OTHER_KEY)
+        # This form has ended the key itself, and its repeat finds the device by that key.
+        return await visit.site.ask(api.PortalShow(visit.secret, key, follows_key=True))
+    if not visit.query("name"):
+        raise api.refusal("no_such_peer")
+    return await visit.site.ask(api.PortalShow(visit.secret, visit.query("name")))
 
 
 def by_key(handler: Handler) -> Handler:
@@ -227,7 +223,7 @@ async def device(visit: Visit) -> Response:
 async def _person_of(visit: Visit, device: api.Device) -> Person | None:
     if device.person is None:
         return None
-    return (await visit.site.ask(PortalPerson(device.person, secret=visit.secret))).person
+    return (await visit.person(device.person)).person
 
 
 async def _save(visit: Visit, device: api.Device) -> Response:
@@ -253,7 +249,16 @@ async def _save(visit: Visit, device: api.Device) -> Response:
         preview = await visit.site.ask(replace(request, dry_run=True))
         if question := await gains.question(visit, preview.regroupings, back=url(preview.device)):
             return question
-    return _done(visit, await visit.change(request), "saved")
+    return await _set(visit, device, request, "saved")
+
+
+async def _set(visit: Visit, device: api.Device, request: api.PortalSet, done: str) -> Response:
+    try:
+        return _done(visit, await visit.change(request), done)
+    except Conflict as error:
+        if words.reason_of(error) != "name_taken":
+            raise
+    return visit.site.redirect(url(device), words.NAME_PASSED_ON, "bad")
 
 
 @by_key
@@ -265,7 +270,7 @@ async def renew(visit: Visit) -> Response:
         await visit.refuse_as_stale(url(device), words.CHANGES["state"])
     expires = Duration(f"{24 * int(visit.form['days'])}h")
     request = api.PortalSet(visit.secret, device.peer.public_key, expires=expires)
-    return _done(visit, await visit.change(request), "renewed")
+    return await _set(visit, device, request, "renewed")
 
 
 @by_key

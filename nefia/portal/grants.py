@@ -70,7 +70,7 @@ async def revoke(visit: Visit) -> Response:
     if link and not visit.submitted:
         return visit.page("revoke", link=link)
     if link or await visit.is_repeat():
-        answer = await visit.change(api.PortalUninvite(visit.secret, name))
+        answer = await visit.change(api.PortalUninvite(visit.secret, name, seen))
         if answer.revoked:
             return visit.site.redirect("/invitations", f"The link for {name} no longer works.")
     notice = "This invitation was no longer open. If it was used, disable or remove its device."

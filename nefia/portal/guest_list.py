@@ -40,7 +40,7 @@ _EMAIL = re.compile(r"[^\s@<>,;]+@[^\s@<>,;]+")
 @frozen
 class Guest:
     name: str
-    """That of the device. It also identifies the person."""
+    """That of the device."""
     full_name: str
     email: str
     group: str
@@ -48,6 +48,11 @@ class Guest:
     @property
     def label(self) -> str:
         return self.full_name or self.email
+
+    @property
+    def subject(self) -> str:
+        """What identifies the person."""
+        return self.email.lower() or self.full_name
 
 
 @frozen
@@ -88,9 +93,10 @@ def _read(text: str) -> GuestList:
             left_out.append(LeftOut(line, person, cell))
             continue
         guest = _guest(line, by_column)
-        first = lines.setdefault(guest.name.casefold(), line)
+        first = lines.setdefault(guest.subject.casefold(), line)
         if first != line:
-            raise wrong_line(line, f"gives the same device name as line {first}: {guest.name}")
+            advice = "If these are two people, give each an address of their own"
+            raise wrong_line(line, f"has {guest.subject}, as line {first} has. {advice}")
         guests.append(guest)
     if left_out and not guests:
         raise Invalid(

@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 from starlette.responses import Response
 
-from nefia.api.hub.people import PortalAssign, PortalPeople, PortalPerson
+from nefia.api.hub.people import PortalAssign, PortalPeople
 from nefia.api.hub.portal import Device
 from nefia.base.errors import Conflict
 from nefia.portal import devices, gains, words
@@ -24,6 +24,7 @@ async def assign(visit: Visit) -> Response:
 
 async def _give(visit: Visit, device: Device) -> Response:
     """First show what the device will reach, and what becomes of its key."""
+    person = (await visit.person(visit.form["who"])).person if visit.form["who"] else None
     request = PortalAssign(visit.secret, device.peer.public_key, visit.form["who"], end_key=True)
     try:
         preview = await visit.site.ask(replace(request, dry_run=True))
@@ -37,9 +38,6 @@ async def _give(visit: Visit, device: Device) -> Response:
     leavers = gains.leavers_among([handover], [preview.device.peer.group])
     has_answer = gains.is_confirmed(visit, preview.regroupings) and visit.form["leavers"] == leavers
     if not has_answer and not await visit.is_repeat():
-        person = None
-        if request.who:
-            person = (await visit.site.ask(PortalPerson(request.who, secret=visit.secret))).person
         return visit.page(
             "handover",
             device=device,

@@ -6,6 +6,7 @@ from starlette.responses import RedirectResponse, Response
 
 from nefia.api.hub import people as api
 from nefia.api.hub.access_answers import Regrouping
+from nefia.api.hub.guests import is_whole_address
 from nefia.base.text import MAX_PEER_NAME_CHARACTERS
 from nefia.portal import gains, grants, words
 from nefia.portal.visit import PAGE_ROWS, Visit, fact_of
@@ -15,16 +16,26 @@ MAX_NAME_CHARACTERS = 100
 
 async def invite(visit: Visit) -> Response:
     if who := visit.query("person"):
-        return await _device(
-            visit, await visit.site.ask(api.PortalPerson(who, secret=visit.secret))
-        )
+        return await _device(visit, await visit.person(who))
     if visit.query("new"):
+        if not visit.submitted and (guest := await _guest_with_address(visit)):
+            return RedirectResponse(f"/invitations/new?{urlencode({'person': guest.id})}", 303)
         return await _device(visit, None)
     return await _choose_person(visit)
 
 
 def _typed_name(text: str) -> str:
     return " ".join(text.split())[:MAX_NAME_CHARACTERS]
+
+
+async def _guest_with_address(visit: Visit) -> api.Person | None:
+    """Return the active guest whose whole email address was typed as that of a new person."""
+    typed = _typed_name(visit.query("new"))
+    if not is_whole_address(typed):
+        return None
+    page = await visit.site.ask(api.PortalPeople(typed, "active", PAGE_ROWS, secret=visit.secret))
+    guests = (each for each in page.people if each.issuer is None)
+    return next((each for each in guests if each.subject.casefold() == typed.casefold()), None)
 
 
 async def _choose_person(visit: Visit) -> Response:

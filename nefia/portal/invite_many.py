@@ -58,7 +58,8 @@ def _asked(visit: Visit, row: int, guest: Guest) -> api.Guest:
         guest.label,
         guest.group,
         is_namesake=bool(visit.form[f"namesake_{row}"]),
-        new_secret=grants.link_secret(visit, guest.name) if visit.form["confirmed"] else "",
+        new_secret=grants.link_secret(visit, guest.subject) if visit.form["confirmed"] else "",
+        subject=guest.subject,
     )
 
 

@@ -1,7 +1,6 @@
 """The pages on which administrators see people, set what binds them, and end their access."""
 
 import re
-from contextlib import suppress
 from typing import Any
 from urllib.parse import urlencode
 
@@ -99,7 +98,8 @@ async def suspend(visit: Visit) -> Response:
     """It is never stale. Whatever a leaver has got since the question must end too."""
     if not visit.submitted:
         return _question(visit, "suspend_person", await _detail(visit))
-    detail = await visit.change(api.PortalSuspendPerson(_who(visit), secret=visit.secret))
+    person = (await _detail(visit)).person
+    detail = await visit.change(api.PortalSuspendPerson(person.id, secret=visit.secret))
     return _shut_out(visit, detail, "is suspended")
 
 
@@ -140,9 +140,12 @@ async def rename(visit: Visit) -> Response:
 async def delete(visit: Visit) -> Response:
     with words.mistakes() as wrong:
         if visit.submitted:
-            with suppress(NotFound):  # A repeat does not find a guest whom it has deleted.
+            try:
                 detail = await _detail(visit)
                 await visit.require_as_seen(_url(detail.person), **_what_ends(detail))
+            except NotFound:
+                if not await visit.is_repeat():  # A repeat does not find whom it has deleted.
+                    raise
             detail = await visit.change(api.PortalDeletePerson(_who(visit), secret=visit.secret))
             notice = f"{detail.person.name} was deleted."
             ended = words.ended(detail.ended_invitations)
@@ -175,7 +178,7 @@ def _who(visit: Visit) -> str:
 
 
 async def _detail(visit: Visit) -> api.PersonDetail:
-    return await visit.site.ask(api.PortalPerson(_who(visit), secret=visit.secret))
+    return await visit.person(_who(visit))
 
 
 def _url(person: api.Person) -> str:

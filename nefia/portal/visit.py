@@ -17,7 +17,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from nefia.api.hub import portal as api
-from nefia.api.hub.people import Person
+from nefia.api.hub.people import Person, PersonDetail, PortalPerson
 from nefia.api.values import Duration
 from nefia.portal.site import SIGN_IN, Form, Site, Stale, is_secret
 from nefia.portal.times import Times
@@ -141,6 +141,13 @@ class Visit:
             "first": f"?{urlencode(query)}" if self.query("cursor") else "",
             "next": f"?{urlencode(query | {'cursor': cursor})}" if cursor else "",
         }
+
+    async def person(self, person_id: str) -> PersonDetail:
+        """Return the person with this id. Staff could take a deleted guest's id as their name."""
+        detail = await self.site.ask(PortalPerson(person_id, secret=self.secret))
+        if detail.person.id != person_id:
+            raise api.refusal("no_such_person")
+        return detail
 
     async def groups(self) -> list[str]:
         return (await self.site.ask(api.PortalGroups(self.secret))).groups

@@ -15,6 +15,7 @@ from nefia.api.hub.people import LOST, Person, PersonDevice
 from nefia.api.hub.portal import REFUSALS, Device
 from nefia.base.errors import NefiaError
 from nefia.base.text import format_size, listed
+from nefia.portal.times import Times
 
 SEED_GONE = (
     "That page was out of date, so this attempt has changed nothing. If you have sent its form "
@@ -28,6 +29,10 @@ KEY_SEED_GONE = (
 )
 UNDONE = "This form was sent before, and somebody has undone its change since. It was not repeated."
 OTHER_KEY = "the device has got a new key or was removed"
+NAME_PASSED_ON = (
+    "Nothing was changed: since this device has expired, another has got its name or its address. "
+    "If it is the name, rename this device first. Otherwise remove it, and add it again."
+)
 CHANGES = {
     "name": "the name has changed",
     "group": "the group has changed",
@@ -282,6 +287,17 @@ def why(person: Person, device: PersonDevice, default: str | None) -> str:
         return f"It has no group, and such devices reach {by_default(default)}."
     rules = "has these rules" if device.may_reach else "has no rules"
     return f"Its group {device.group} {_GROUP_SOURCES[device.group_from]}, and {rules}."
+
+
+def change_of_known(person: Person, group: str, last_day: str, times: Times) -> str:
+    """Return what a row of a list does to the guest whom its address selects."""
+    said = [f"This is {person.name} ({person.id}), who is known already."]
+    if group and group != person.group:
+        said.append(f"Their group changes from {person.group or 'none'} to {group}.")
+    former_day = times.for_input(person.expires_at)
+    if last_day and last_day != former_day:
+        said.append(f"Their last day changes from {former_day or 'none'} to {last_day}.")
+    return " ".join(said)
 
 
 def places(targets: Iterable[str]) -> str:

@@ -5,7 +5,7 @@ from html.parser import HTMLParser
 from urllib.parse import urljoin
 
 import httpx2
-from attrs import Factory, define
+from attrs import Factory, define, field
 
 
 @define
@@ -16,6 +16,8 @@ class Element:
     text: str = ""
     fields: dict[str, str | None] = Factory(dict)
     """A checkbox that is not ticked has None, and is not sent."""
+    row: Element | None = field(default=None, eq=False, repr=False)
+    """The row of a table that it is in."""
 
 
 class Page(HTMLParser):
@@ -29,6 +31,7 @@ class Page(HTMLParser):
     def handle_starttag(self, tag, attrs):
         form = next((each for each in self._open if each.tag == "form"), None)
         element = Element(tag, {name: value or "" for name, value in attrs}, form)
+        element.row = next((each for each in self._open if each.tag == "tr"), None)
         self.elements.append(element)
         if element.attrs.get("type") == "checkbox":
             is_ticked = "checked" in element.attrs

@@ -245,6 +245,8 @@ class ReachingDevice(Struct):
     """`file` or `cluster`."""
     allowed_ips: tuple[str, ...]
     """Its addresses, and the networks behind it, whose hosts reach the same."""
+    public_key: str = ""
+    """Its public key."""
 
 
 class Reachers(ReadResult):

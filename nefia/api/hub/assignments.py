@@ -106,7 +106,7 @@ class Suggestion(Struct):
     """A machine, which belongs to nobody."""
 
     device: str
-    """The peer's name."""
+    """The peer's name, or its public key if another peer has that name too."""
     person: str
     """Its `owner`, in the spelling of an existing person if there is one. It may be empty."""
 

@@ -73,11 +73,11 @@ class GroupDetail(Struct):
     """The group."""
     people: list[GroupPerson]
     """The first 200 of the group's people, sorted by name."""
-    unowned_devices: list[str]
-    """The names of the first 200 devices in the group that belong to nobody."""
-    overridden_devices: list[str]
+    unowned_devices: dict[str, str]
+    """The names of the first 200 devices in the group that belong to nobody, by public key."""
+    overridden_devices: dict[str, str]
     """The names of the first 200 devices that have this group as their own, but are in their
-    person's. They return if that is cleared."""
+    person's, by public key. They return if that is cleared."""
 
 
 class PortalGroup(WithSecret[GroupDetail]):

@@ -1,5 +1,6 @@
 """The action by which the portal's administrators invite a list of people."""
 
+import re
 from typing import Annotated, Self
 
 from msgspec import Meta, Struct
@@ -7,26 +8,38 @@ from msgspec import Meta, Struct
 from nefia.api.action import Params
 from nefia.api.hub.access_answers import Regroupings
 from nefia.api.hub.grants import check_valid
-from nefia.api.hub.people import IsNamesake, ShortText
+from nefia.api.hub.people import IsNamesake, Person, ShortText
 from nefia.api.hub.portal import NewSecret, WithSecret, check_secret
 from nefia.api.hub.tunnels import check_change
 from nefia.api.values import Duration, Name
 from nefia.base.errors import InvalidArgument
+from nefia.base.text import MAX_PEER_NAME_CHARACTERS
 
 MAX_GUESTS = 100
+
+
+def is_whole_address(subject: str) -> bool:
+    """Tell whether a guest's subject is an email address that cannot have been cut.
+
+    Up to 0.11.0, a list made the subject from the device's name, which has a limited length.
+    """
+    is_address = re.fullmatch(r"[^\s@]+@[^\s@]+", subject) is not None
+    return is_address and len(subject) != MAX_PEER_NAME_CHARACTERS
 
 
 class Guest(Params):
     """A row of the list."""
 
     name: Name
-    """The name of the device. It also identifies the person."""
+    """The name of the device. A namesake's device gets a number besides."""
     person_name: ShortText = ""
     """The person's name. By default the device's."""
     group: str = ""
     """The group of all of the person's devices."""
     is_namesake: IsNamesake = False
     new_secret: NewSecret = ""
+    subject: ShortText = ""
+    """The person's whole email address, or else their name. By default the device's name."""
 
 
 class GuestResult(Struct, kw_only=True):
@@ -34,6 +47,12 @@ class GuestResult(Struct, kw_only=True):
 
     problem: str | None = None
     """Why the row is left out."""
+    device: str = ""
+    """The name that the device gets."""
+    person: str = ""
+    """The id of its person."""
+    known: Person | None = None
+    """The guest whom the row's address selects, before the row changes them."""
     alike: tuple[str, ...] = ()
     """The first people who may be meant, in words. The row is left out unless `is_namesake`."""
     is_invited: bool = False
@@ -81,7 +100,6 @@ class PortalInviteMany(WithSecret[InvitedMany]):
         secrets = [each.new_secret for each in self.guests if each.new_secret]
         for each in secrets:
             check_secret(each)
-        names = [each.name for each in self.guests]
-        if len(set(names)) < len(names) or len(set(secrets)) < len(secrets):
-            raise InvalidArgument("each guest needs a name and a secret of their own")
+        if len(set(secrets)) < len(secrets):
+            raise InvalidArgument("each guest needs a secret of their own")
         return self

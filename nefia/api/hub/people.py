@@ -154,6 +154,10 @@ class PersonDetail(ReadResult, kw_only=True):
     """The names in the invitations to and by the person that the request has ended."""
     passkeys: int = 0
     """The number of the person's passkeys."""
+    admitted_keys: tuple[str, ...] = ()
+    """The public keys of the `admitted` peers, in the same order."""
+    left_open_keys: tuple[str, ...] = ()
+    """The public keys of the peers in `left_open`, in the same order."""
 
 
 class PersonPage(ReadResult):
@@ -328,7 +332,7 @@ class PortalInvitePerson(NewInvitation, PortalRequest[Invited], kw_only=True):
     person: Annotated[str, Meta(max_length=MAX_PERSON_CHARACTERS)] = ""
     """Whose device it will be, as in `person_show`."""
     new_person: ShortText = ""
-    """Instead of `person`, the subject of a guest who has no device yet."""
+    """Instead of `person`, the subject of a new guest. It never selects a known person."""
     person_name: ShortText = ""
     """That guest's name. By default the subject."""
     person_group: str = ""

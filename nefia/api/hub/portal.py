@@ -87,6 +87,7 @@ Reason: TypeAlias = Literal[
     "not_admitted",
     "not_allowed",
     "no_such_peer",
+    "shared_name",
     "bad_name",
     "bad_key",
     "bad_owner",
@@ -141,6 +142,7 @@ REFUSALS: dict[Reason, tuple[type[errors.NefiaError], str]] = {
     "not_admitted": (errors.Permission, "This account may not use the VPN."),
     "not_allowed": (errors.Permission, "This sign-in does not allow that."),
     "no_such_peer": (errors.NotFound, "There is no such device."),
+    "shared_name": (errors.Conflict, "Several devices have this name. Choose one of them."),
     "bad_name": (errors.InvalidArgument, f"A name is short, {_NAMED}."),
     "bad_key": (errors.InvalidArgument, "A public key is 44 characters of base64."),
     "bad_owner": (errors.InvalidArgument, "An owner is one line of printable characters."),
@@ -466,7 +468,8 @@ class PortalAddDevice(WithSecret[Handout]):
 
 class OnDevice[R](WithSecret[R]):
     """A request about one peer. For staff, a peer of somebody else is `not_found`. A change of a
-    `locked` peer is refused with `permission`."""
+    `locked` peer is refused with `permission`. A name that several peers have, be they expired, is
+    a `conflict`."""
 
     name: NameOrKey
 
@@ -501,6 +504,9 @@ class PortalShow(OnDevice[DeviceFile]):
 
     action = "portal_show"
     reads_only = True
+
+    follows_key: bool = False
+    """`name` is a key that was replaced. Return the peer that has most likely got the next key."""
 
 
 class PortalRotate(OnDevice[Handout]):
@@ -742,6 +748,8 @@ class PortalUninvite(WithSecret[Revoked]):
 
     name: Name
     """The name in the invitation."""
+    id: str = ""
+    """The invitation's `id`. If another has taken its place, nothing is revoked."""
 
 
 class PortalSignIns(WithSecret[SignInPage]):

@@ -97,14 +97,17 @@ class Assigning:
         await self._hubs.context.machine(request)
         _, directory = await self._hubs.find(request.service)
         roster = Roster.of(self._hubs)
-        return await self._hubs.in_thread(lambda: suggest(directory.peers, roster))
+        return await self._hubs.in_thread(lambda: suggest(directory.peers, directory, roster))
 
     @performs(api.PortalUnassigned)
     async def portal_unassigned(self, request: api.PortalUnassigned) -> api.Suggestions:
         async with self._gate.visit(request, admin=True) as visit:
             roster = Roster.of(self._hubs)
+            directory = visit.directory
             return await self._hubs.in_thread(
-                lambda: suggest((p for p in visit.directory.peers if not visit.lock_of(p)), roster)
+                lambda: suggest(
+                    (p for p in directory.peers if not visit.lock_of(p)), directory, roster
+                )
             )
 
     @performs(api.PersonAssignMany)

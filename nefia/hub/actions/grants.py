@@ -18,7 +18,7 @@ from nefia.api.hub.tunnels import Client
 from nefia.api.values import Duration
 from nefia.base.caller import caller_origin, describe_caller
 from nefia.base.errors import Conflict, InvalidConfiguration, NefiaError, TooLarge
-from nefia.base.text import format_instant, ip_of
+from nefia.base.text import MAX_PEER_NAME_CHARACTERS, format_instant, ip_of
 from nefia.config.schema.portal import OpenIdConfig, PortalConfig
 from nefia.config.tunnel.client_file import ClientFile, require_reachable
 from nefia.config.tunnel.peer_names import as_name, as_stored, composed
@@ -35,11 +35,12 @@ from nefia.state.records import Denial, Grant, GrantKind, Identity, Outcome, Per
 from nefia.state.tables import page_of
 from nefia.state.tunnels import holders, rule
 from nefia.state.tunnels.grants import MAX_INVITATIONS
+from nefia.state.tunnels.peers import Tunnels
 
 SECRET_BYTES = 16
 INVITATION_MS = DAY_MS
 LINK_MS = 15 * 60_000
-MAX_PROPOSED_NUMBER = 20
+MAX_PROPOSED_NUMBER = 200
 
 
 def new_secret() -> str:
@@ -64,8 +65,20 @@ def is_admin(grant: Grant, openid: OpenIdConfig | None) -> bool:
 
 def other_names(name: str, person: Person) -> list[str]:
     """Return names to propose for a person's device whose name is taken, the best first."""
-    numbered = (f"{name}-{number}" for number in range(2, MAX_PROPOSED_NUMBER))
-    return [as_name(each) for each in (f"{name}-{person.name}", *numbered)]
+    numbers = [f"-{number}" for number in range(2, MAX_PROPOSED_NUMBER)]
+    numbered = [name[: MAX_PEER_NAME_CHARACTERS - len(each)] + each for each in numbers]
+    if name == as_name(person.name) or "@" in name:
+        return numbered
+    return [as_name(f"{name}-{person.name}"), *numbered]
+
+
+def device_name(link: Grant, tunnels: Tunnels) -> str:
+    """Return the name of the device that an invitation is for, or has set up.
+
+    It differs from the invitation's name if another link or device had that name at the time.
+    """
+    record = tunnels.table.records.get((link.service, link.public_key or link.replaces))
+    return record.name if record else link.name
 
 
 class _Effects(Struct, frozen=True):

@@ -197,6 +197,10 @@ class HelpDesk:
             grant = await self._gate.admin(request.secret)
             command = RevokeGrants(as_stored(request.name), grant.service, grant.hash)
             attempt = Attempt.of_form(self._hubs, request, grant)
+            opened = self._node.machine.tunnels.grants.invitations(grant.service, self._hubs.now())
+            is_open = request.id in ("", *(each.id for each in opened))
+            if not (is_open or attempt.is_repeat):
+                return grants.Revoked(0)
             return await self._grants.revoke(command, attempt.request_id)
 
     @performs(api.PortalSignIns)

@@ -1,7 +1,10 @@
 """The actions with which the help desk invites one person or a list, and says what binds them."""
 
+from collections.abc import Container
+from functools import partial
 from hashlib import sha256
 
+from attrs import field, frozen
 from msgspec import json
 from msgspec.structs import replace
 
@@ -10,7 +13,7 @@ from nefia.api.hub import grants, guests
 from nefia.api.hub.people import PortalInvitePerson
 from nefia.api.hub.portal import Reason, refusal
 from nefia.base.errors import Conflict, InvalidArgument, Permission
-from nefia.base.text import MAX_LISTED_KEYS
+from nefia.base.text import MAX_LISTED_KEYS, MAX_PEER_NAME_CHARACTERS
 from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.grants import INVITATION_MS, hash_of, new_secret, other_names
@@ -27,6 +30,21 @@ from nefia.state.tunnels import rule, validation
 from nefia.state.tunnels.people import People, changed
 
 
+@frozen
+class _EarlierRows:
+    """What the rows of a list have taken so far."""
+
+    people: KnownPeople
+    """Everybody, with the guests of those rows."""
+    identities: set[Identity] = field(factory=set)
+    devices: set[str] = field(factory=set)
+
+    def add(self, person: Person, device: str) -> None:
+        self.people.add(person)
+        self.identities.add(person.identity)
+        self.devices.add(device)
+
+
 class Inviting:
     def __init__(self, gate: Gate, people: PersonAdmin) -> None:
         self._gate = gate
@@ -37,8 +55,9 @@ class Inviting:
     @performs(PortalInvitePerson)
     async def portal_invite_person(self, request: PortalInvitePerson) -> grants.Invited:
         async with self._gate.visit(request, admin=True) as visit:
-            person = await self._invitee(request)
+            person = await self._invitee(visit, request)
             change = await self._checked_change(visit, request, person)
+            await self._free_name(visit, as_stored(request.name), person)
             asked = grants.TunnelInvite(
                 request.name, request.valid, request.expires, group=request.group
             )
@@ -54,21 +73,23 @@ class Inviting:
                 attempt=visit.attempt,
             )
 
-    async def _invitee(self, request: PortalInvitePerson) -> Person:
+    async def _invitee(self, visit: Visit, request: PortalInvitePerson) -> Person:
+        """A new person is never a known one, except in the repeat of the request that made them."""
         roster = Roster.of(self._hubs)
         if not request.new_person:
             return await self._hubs.in_thread(lambda: roster.find(request.person))
-        first = self._hubs.node.machine.tunnels.grants.table.records.get(
-            hash_of(request.new_secret)
-        )
-        if first:  # A repeat must not add a further namesake.
+        if first := visit.rules.tunnels.grants.table.records.get(hash_of(request.new_secret)):
             return await self._hubs.in_thread(lambda: roster.named(first.holder))
-        if request.is_namesake:
-            return await self._hubs.in_thread(lambda: roster.new_guest(*_typed_names(request)))
-        person, alike = self._new_guest(request, await known_people(self._hubs))
-        if alike:
-            raise namesakes.is_in_doubt(person.name, alike, self._hubs.now())
-        return person
+        if visit.attempt.is_repeat:
+            raise refusal("bad_link")  # The link that it has made has ended since.
+        subject, name = _typed_names(request)
+        if not request.is_namesake:
+            same, alike = (await known_people(self._hubs)).match(subject, name)
+            if same:
+                raise namesakes.is_known(name, same, roster.now)
+            if alike:
+                raise namesakes.is_in_doubt(name, alike, roster.now)
+        return await self._hubs.in_thread(lambda: roster.new_guest(subject, name))
 
     @performs(guests.PortalInviteMany)
     async def portal_invite_many(self, request: guests.PortalInviteMany) -> guests.InvitedMany:
@@ -89,18 +110,18 @@ class Inviting:
         self, visit: Visit, request: guests.PortalInviteMany, secrets: list[str]
     ) -> guests.InvitedMany:
         """The preview has the gains of the rows in doubt too, since these may be ticked."""
-        known = await known_people(self._hubs)
-        rows = [await self._row(visit, request, each, known) for each in request.guests]
+        earlier = _EarlierRows(await known_people(self._hubs))
+        rows = [await self._row(visit, request, each, earlier) for each in request.guests]
         results = [result for result, _ in rows]
         changes = {at: change for at, (_, change) in enumerate(rows) if change}
-        steps, warnings = await self._steps(visit, request, changes, secrets)
+        names = {at: results[at].device for at in changes}
+        steps, warnings = await self._steps(visit, request, changes, names, secrets)
         plan = await Plan.of(self._hubs, [step for both in steps.values() for step in both])
-        promised = [(each.problem, each.alike, each.replaces_link) for each in results]
         gains = [each.openings for each in plan.regroupings if each.openings]
         valid_ms = request.valid.ms if request.valid else INVITATION_MS
         preview = guests.InvitedMany(
             results=results,
-            digest=sha256(json.encode((promised, gains))).hexdigest(),
+            digest=sha256(json.encode(([*map(_promise_of, results)], gains))).hexdigest(),
             expires_at=self._grants.instant(self._hubs.now() + valid_ms),
             regroupings=plan.regroupings_in(visit.grant.service),
             warnings=warnings,
@@ -118,28 +139,48 @@ class Inviting:
         return answer
 
     async def _row(
-        self, visit: Visit, many: guests.PortalInviteMany, guest: guests.Guest, known: KnownPeople
+        self,
+        visit: Visit,
+        many: guests.PortalInviteMany,
+        guest: guests.Guest,
+        earlier: _EarlierRows,
     ) -> tuple[guests.GuestResult, ChangePerson | None]:
         """Check a row like a single invitation. Return no change if it has a problem."""
         request = PortalInvitePerson(
             name=guest.name,
-            new_person=guest.name,
+            new_person=guest.subject or guest.name,
             person_name=guest.person_name,
             person_group=guest.group,
             person_expires=many.person_expires,
             secret=many.secret,
         )
+        roster = Roster.of(self._hubs)
+        wanted = as_stored(guest.name)
         try:
-            person, alike = self._new_guest(request, known)
+            subject, name = _typed_names(request)
+            known, alike = self._whom_a_row_means(request, earlier.people)
+            person = known or await self._hubs.in_thread(
+                partial(roster.new_guest, subject, name, beside=earlier.identities)
+            )
+            if person.identity in earlier.identities:
+                raise Conflict("this person is in the list twice")
             change = await self._checked_change(visit, request, person)
+            # A namesake, or another address with the same beginning, has the same device name.
+            is_cut = len(wanted) == MAX_PEER_NAME_CHARACTERS
+            may_differ = bool(alike) or is_cut or wanted in earlier.devices
+            device = await self._free_name(
+                visit, wanted, person, beside=earlier.devices, may_differ=may_differ
+            )
         except (Conflict, InvalidArgument, Permission) as error:
             return guests.GuestResult(problem=error.message), None
-        known.add(person)
-        now = self._hubs.now()
-        opened = visit.rules.tunnels.grants.invitations(visit.grant.service, now)
+        earlier.add(person, device)
+        opened = visit.rules.tunnels.grants.invitations(visit.grant.service, roster.now)
         result = guests.GuestResult(
-            alike=tuple([namesakes.described(each, now) for each in alike[:MAX_LISTED_KEYS]]),
-            replaces_link=any(each.name == as_stored(guest.name) for each in opened),
+            device=device,
+            person=person.id,
+            known=roster.shown(known, devices=0) if known else None,
+            alike=tuple([namesakes.described(it, roster.now) for it in alike[:MAX_LISTED_KEYS]]),
+            replaces_link=any(each.name == device for each in opened),
         )
         return result, change
 
@@ -148,12 +189,12 @@ class Inviting:
         visit: Visit,
         request: guests.PortalInviteMany,
         changes: dict[int, ChangePerson],
+        names: dict[int, str],
         secrets: list[str],
     ) -> tuple[dict[int, tuple[Step, Step]], tuple[str, ...]]:
         """Return the steps for each of these rows, and the warnings about all their links."""
         if not changes:
             return {}, ()
-        names = {at: as_stored(request.guests[at].name) for at in changes}
         first, *others = names.values()
         asked = grants.TunnelInvite(first, request.valid)
         pattern, warnings = await self._grants.prepare_invitation(asked, "", beside=others)
@@ -168,31 +209,31 @@ class Inviting:
             steps[at] = change, self._grants.inviting(invitation, request.valid, visit.grant.hash)
         return steps, warnings
 
-    def _new_guest(
-        self, request: PortalInvitePerson, known: KnownPeople
-    ) -> tuple[Person, list[Person]]:
-        """Return the guest, and the known people who may be the same human.
+    def _whom_a_row_means(
+        self, request: PortalInvitePerson, people: KnownPeople
+    ) -> tuple[Person | None, list[Person]]:
+        """Return the known guest whom a row selects, or else the people whom it may mean.
 
-        A new guest must not get the group or the devices of a stranger with the same name. A guest
-        who is only invited so far can be entered again, for example to correct their group, unless
-        somebody else has or had that name too.
+        Only a whole address selects, and only a guest without devices, for example to correct their
+        group. A name may be a stranger's too, who must not share that guest's group.
         """
         subject, name = _typed_names(request)
-        identity = Identity.local(subject)
-        same, alike = known.match(subject, name)
+        same, alike = people.match(subject, name)
         if same is None:
-            return Person(identity.issuer, subject, name), alike
-        tunnels = self._hubs.node.machine.tunnels
+            return None, alike
         now = self._hubs.now()
-        is_only_invited = rule.standing(same, now) == "active" and not People(tunnels).devices(
-            identity
-        )
-        inherits_group = same.group and not request.person_group
-        has_namesake = any(each.identity != identity for each in known.called(subject))
-        if same.identity != identity or has_namesake or inherits_group or not is_only_invited:
+        if rule.standing(same, now) != "active":
             raise namesakes.is_known(name, same, now)
-        stored = tunnels.person(identity)
-        return same if stored.name and not stored.is_forgotten else replace(same, name=name), []
+        if not (namesakes.is_address(subject) and guests.is_whole_address(same.subject)):
+            return None, [same]
+        has_devices = People(self._hubs.node.machine.tunnels).devices(same.identity)
+        inherits_group = same.group and not request.person_group
+        has_namesake = any(each.identity != same.identity for each in people.called(subject))
+        is_other_address = same.subject.casefold() != subject.casefold()
+        if is_other_address or has_namesake or inherits_group or has_devices:
+            raise namesakes.is_known(name, same, now)
+        has_name = self._hubs.node.machine.tunnels.person(same.identity).name
+        return same if has_name else replace(same, name=name), []
 
     async def _checked_change(
         self, visit: Visit, request: PortalInvitePerson, person: Person
@@ -218,7 +259,6 @@ class Inviting:
         tunnels = self._hubs.node.machine.tunnels
         if not People(tunnels).has_room(person.identity):
             raise refusal("no_room")
-        await self._require_free_name(visit, as_stored(request.name), person)
         invitation = Grant(
             hash="",
             kind=GrantKind.INVITATION,
@@ -231,27 +271,55 @@ class Inviting:
         comparison.require_stated_terms(invitation, afterwards, tunnels, self._hubs.now())
         return change
 
-    async def _require_free_name(self, visit: Visit, name: str, person: Person) -> None:
-        """Refuse a name that a peer or another person's invitation has, and propose a free name.
+    async def _free_name(
+        self,
+        visit: Visit,
+        name: str,
+        person: Person,
+        *,
+        beside: Container[str] = (),
+        may_differ: bool = False,
+    ) -> str:
+        """Return `name`, unless a peer, another link or a row `beside` this one has it.
 
-        A second invitation for a name would end the first.
+        A free name is then returned if it `may_differ`, and otherwise proposed in the refusal. Only
+        the person's own invitation may have the name, since a second one for a name ends the first.
         """
         opened = visit.rules.tunnels.grants.invitations(visit.grant.service, self._hubs.now())
-        of_others = {each.name for each in opened if each.invitee != person.identity}
+        of_others = {it.name for it in opened if it.replaces or it.invitee != person.identity}
 
         def objection(wanted: str) -> Reason | None:
             if visit.directory.has_name(wanted):
                 return "name_taken"
-            return "name_invited" if wanted in of_others else None
+            return "name_invited" if wanted in of_others or wanted in beside else None
 
-        def look() -> None:
-            if reason := objection(name):
-                error = refusal(reason)
-                free = (each for each in other_names(name, person) if not objection(each))
-                error.details["free_name"] = next(free, "")
-                raise error
+        def look() -> str:
+            reason = objection(name)
+            if reason is None:
+                return name
+            free = next((each for each in other_names(name, person) if not objection(each)), "")
+            if free and may_differ:
+                return free
+            error = refusal(reason)
+            error.details["free_name"] = free
+            raise error
 
-        await self._hubs.in_thread(look)
+        return await self._hubs.in_thread(look)
+
+
+def _promise_of(result: guests.GuestResult) -> object:
+    """Return what the preview says of a row. If that changes, the administrator is asked again."""
+    known = result.known
+    # The instant of a last day varies by milliseconds from node to node.
+    settings = known and (known.group, (known.expires_at or "")[: len("2030-12-31T23")])
+    return (
+        result.problem,
+        result.alike,
+        result.replaces_link,
+        result.device,
+        result.person,
+        settings,
+    )
 
 
 def _typed_names(request: PortalInvitePerson) -> tuple[str, str]:

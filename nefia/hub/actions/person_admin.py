@@ -154,6 +154,10 @@ class PersonAdmin:
     async def portal_add_person(self, request: api.PortalAddPerson) -> api.PersonDetail:
         async with self._gate.visit(request, admin=True) as visit:
             identity = Identity.local(composed(request.name))
+            roster = Roster.of(self._hubs)
+            if rule.person_of(identity, roster.records).is_forgotten:
+                guest = await self._hubs.in_thread(lambda: roster.new_guest(identity.subject))
+                identity = guest.identity
             added = await self._add(request, identity, visit.attempt, visit.grant.hash)
             return await _within(visit, added)
 
@@ -418,15 +422,19 @@ class PersonAdmin:
         if person.is_suspended:
             disabled = self._node.machine.tunnels.disabled.records
             left_open = await self._hubs.in_thread(lambda: roster.labelled(disabled))
+        first_admitted = admitted[: api.MAX_LISTED_NAMES]
+        first_left_open = left_open[: api.MAX_LISTED_NAMES]
         return api.PersonDetail(
             person=roster.shown(person, len(devices)),
             devices=devices,
             sign_ins=sum(each.kind in (GrantKind.LINK, GrantKind.SIGN_IN) for each in grants),
             invitations=self._invitations(who),
             passkeys=len(self._people.passkeys(who)),
-            admitted=admitted[: api.MAX_LISTED_NAMES],
+            admitted=[each.name for each in first_admitted],
+            admitted_keys=tuple([each.public_key for each in first_admitted]),
             admitted_count=len(admitted),
-            left_open=tuple(left_open[: api.MAX_LISTED_NAMES]),
+            left_open=tuple([each.name for each in first_left_open]),
+            left_open_keys=tuple([each.public_key for each in first_left_open]),
         )
 
     def _device(
@@ -477,8 +485,10 @@ async def _within(visit: Visit, detail: api.PersonDetail) -> api.PersonDetail:
     if devices != detail.devices:
         cut.warnings = ()  # These sentences may name any of the person's devices.
     if detail.left_open or detail.admitted:
-        names = await visit.hubs.in_thread(lambda: {each.name for each in visit.directory.peers})
-        cut.admitted = [each for each in detail.admitted if each in names]
-        cut.left_open = tuple([each for each in detail.left_open if each in names])
+        here = await visit.hubs.in_thread(lambda: visit.directory.records)
+        cut.admitted_keys = tuple([key for key in detail.admitted_keys if key in here])
+        cut.admitted = [here[key].name for key in cut.admitted_keys]
+        cut.left_open_keys = tuple([key for key in detail.left_open_keys if key in here])
+        cut.left_open = tuple([here[key].name for key in cut.left_open_keys])
         cut.is_left_open_elsewhere = cut.left_open != detail.left_open
     return cut

@@ -16,7 +16,7 @@ from nefia.config.schema.portal import UNMATCHED, OpenIdConfig, PortalConfig
 from nefia.config.tunnel.peer_names import as_stored
 from nefia.hub.actions import name_servers
 from nefia.hub.actions.gate import INVITATIONS, Gate, act_as
-from nefia.hub.actions.grants import hash_of, is_admin, new_secret
+from nefia.hub.actions.grants import device_name, hash_of, is_admin, new_secret
 from nefia.hub.actions.lifetimes import with_lifetime
 from nefia.hub.actions.provider import name_of
 from nefia.hub.actions.rechecks import Rechecks
@@ -52,7 +52,7 @@ class PortalActions:
         if grant.kind is GrantKind.INVITATION:
             return api.InvitationStatus(
                 "open",
-                name=grant.name,
+                name=device_name(grant, tunnels),
                 expires_at=self._grants.instant(grant.expires_ms),
                 replaces=bool(grant.replaces),
                 is_lost=is_placeholder(grant.replaces),
@@ -76,7 +76,7 @@ class PortalActions:
             return used.public_key
         async with self._gate.reading:
             _, directory = await self._hubs.find(used.service)
-            peer = await self._hubs.in_thread(lambda: active_peer(directory, used.name))
+            peer = await self._hubs.in_thread(lambda: active_peer(directory, first.name))
         return (peer or used).public_key
 
     @performs(api.PortalUseInvitation)
@@ -211,7 +211,8 @@ class PortalActions:
     @performs(api.PortalShow)
     async def portal_show(self, request: api.PortalShow) -> api.DeviceFile:
         async with self._gate.visit(request) as visit:
-            peer = await visit.find(request.name)
+            find = visit.successor if request.follows_key else visit.find
+            peer = await find(request.name)
             device = visit.device(peer)
             limit = self._me(visit.grant, visit.portal).device_limit
             access = visit.directory.registry.access.get(visit.directory.service)

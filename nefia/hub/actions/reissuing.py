@@ -13,6 +13,7 @@ from nefia.api.hub.tunnels import TunnelRotate
 from nefia.base.caller import describe_caller
 from nefia.base.errors import Conflict, NefiaError
 from nefia.config.tunnel.client_file import ClientFile, require_reachable
+from nefia.config.tunnel.peer_names import numbered
 from nefia.hub.actions.gate import Gate
 from nefia.hub.actions.grants import hash_of, new_secret
 from nefia.hub.actions.peer_admin import PeerAdmin
@@ -71,7 +72,8 @@ class Reissuing:
         """A loss takes two entries. The `changer` commits the first under the id of `attempt`."""
         hubs = self._hubs
         service = self._grants.served("")
-        self._require_possible(peer, service)
+        name = self._name_for_link(peer, service, hash_of(secret))
+        self._require_possible(peer, service, name)
         tunnel, directory = await hubs.find(service)
         hub = await hubs.in_thread(lambda: hub_of(tunnel, directory))
         require_reachable(hub)
@@ -97,7 +99,7 @@ class Reissuing:
             hash_of(secret),
             GrantKind.INVITATION,
             service,
-            peer.name,
+            name,
             invited_by=describe_caller(hubs.node.node_id),
             owner=peer.owner,
             invitee=peer.identity,
@@ -114,7 +116,19 @@ class Reissuing:
         invited.in_effect = in_effect
         return invited
 
-    def _require_possible(self, peer: KnownPeer, service: str) -> None:
+    def _name_for_link(self, peer: KnownPeer, service: str, hashed: str) -> str:
+        """Return the peer's name, or a numbered name if the link of another device has that.
+
+        A link ends the open link of the same name, and an expired peer can have a namesake.
+        """
+        grants = self._hubs.node.machine.tunnels.grants
+        if first := grants.table.records.get(hashed):
+            return first.name
+        opened = grants.invitations(service, self._hubs.now())
+        taken = [each.name for each in opened if each.replaces != peer.public_key]
+        return next(numbered([peer.name], taken))
+
+    def _require_possible(self, peer: KnownPeer, service: str, link_name: str) -> None:
         """Refuse a link that the state would deny, before a lost device's key is revoked."""
         tunnels = self._hubs.node.machine.tunnels
         now = self._hubs.now()
@@ -127,5 +141,5 @@ class Reissuing:
                 reason="suspended",
             )
         names = {each.name for each in tunnels.grants.invitations(service, now)}
-        if len(names - {peer.name}) >= MAX_INVITATIONS:
+        if len(names - {link_name}) >= MAX_INVITATIONS:
             raise refusal("full")

@@ -20,7 +20,7 @@ from nefia.base.errors import InvalidArgument
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.tunnel.client_file import ClientFile, require_reachable
 from nefia.config.tunnel.peer_names import as_stored, composed
-from nefia.hub.actions.grants import GrantActions, is_admin
+from nefia.hub.actions.grants import GrantActions, device_name, is_admin
 from nefia.hub.actions.peer_admin import PeerAdmin
 from nefia.hub.actions.receipts import Receipts
 from nefia.hub.actions.together import Attempt, commit_with_history
@@ -28,7 +28,7 @@ from nefia.hub.hubs import Hubs, hub_of, is_connected
 from nefia.hub.peers import locks
 from nefia.hub.peers.free_addresses import room_of
 from nefia.hub.peers.known_peer import KnownPeer, person_name
-from nefia.hub.peers.lost_keys import is_ended_key, is_lost_key
+from nefia.hub.peers.lost_keys import is_ended_key, is_lost_key, is_placeholder
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.people import comparison, obstacles
 from nefia.hub.service import Tunnel
@@ -130,12 +130,28 @@ class Visit:
         if self.is_staff:
             names = wanted, as_stored(wanted)
             found = [p for p in self.own_devices() if p.public_key == wanted or p.name in names]
-            peer = found[0] if found else None
         else:
-            peer = await self.hubs.in_thread(lambda: self.directory.find(wanted))
-        if peer is None or peer.state is PeerState.REMOVED:
+            found = await self.hubs.in_thread(lambda: self.directory.all_called(wanted))
+        if not found:
             raise refusal("no_such_peer")
-        return peer
+        if len(found) > 1:
+            raise refusal("shared_name")
+        return found[0]
+
+    async def successor(self, old_key: str) -> KnownPeer:
+        """Return the peer that had this key, for the repeat of a form that has ended the key.
+
+        No record links a key to the next. But the peer keeps its name, has a placeholder for a key
+        at first, and keeps its person unless it was handed on.
+        """
+        record = self.directory.records.get(old_key)
+        if record is None or self.is_staff:
+            raise refusal("no_such_peer")
+        person = self.directory.of_record(record).identity
+        found = await self.hubs.in_thread(lambda: self.directory.all_called(record.name))
+        if not found:
+            raise refusal("no_such_peer")
+        return max(found, key=lambda it: (is_placeholder(it.public_key), it.identity == person))
 
     def lock_of(self, peer: Peer | KnownPeer) -> locks.Lock | None:
         return locks.lock_of(peer, self.directory, self.others)
@@ -249,7 +265,8 @@ class Visit:
         link = self.grant
         if first := self.rules.added_before(link, link.name, key, is_own=False):
             return await self._again(self.directory.of_record(first))
-        receipts = Receipts(link, link.name, retry_secret) if retry_secret else None
+        name = device_name(link, self.rules.tunnels)
+        receipts = Receipts(link, name, retry_secret) if retry_secret else None
         if link.kind is GrantKind.INVITATION:
             peer = await self.find(link.replaces)
             return await self._rotate(peer, key, receipts.first(key) if receipts else None)

@@ -328,8 +328,8 @@ class PeerDirectory:
             raise Conflict(f"{self.service} has this name in several Unicode forms", hint=hint)
         return min(stored, default=as_stored(name))
 
-    def find(self, wanted: str) -> KnownPeer | None:
-        """Return the peer with this name, former name or key. Raises Conflict for several."""
+    def _named(self, wanted: str) -> list[KnownPeer]:
+        """Return the peers with this name, former name or key, in any state."""
         names = {self.spelled(wanted)}
         if not is_key(wanted) and names.isdisjoint(self._spellings.get(composed(wanted), ())):
             names |= {wanted, self.spelled(as_name(wanted))}
@@ -341,6 +341,15 @@ class PeerDirectory:
         if all(each.state is PeerState.REMOVED for each in named):
             keys = {peer.public_key for peer in self.hub.peers if wanted in _aliases(peer)}
             named = [each for each in self.peers if each.public_key in keys] or named
+        return named
+
+    def all_called(self, wanted: str) -> list[KnownPeer]:
+        """Return the peers with this name, former name or key that are not removed."""
+        return [each for each in self._named(wanted) if each.state is not PeerState.REMOVED]
+
+    def find(self, wanted: str) -> KnownPeer | None:
+        """Return the peer with this name, former name or key. Raises Conflict for several."""
+        named = self._named(wanted)
         # A name is free again when its peer has expired or is removed.
         for states in _BY_PRECEDENCE:
             found = [each for each in named if each.state in states]

@@ -279,4 +279,5 @@ def _reaching(peer: KnownPeer) -> answers.ReachingDevice:
         person_name=peer.person_name or None,
         source=peer.source,
         allowed_ips=peer.allowed_ips,
+        public_key=peer.public_key,
     )

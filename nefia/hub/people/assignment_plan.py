@@ -19,6 +19,7 @@ from nefia.api.hub import assignments as api
 from nefia.api.hub.people import PersonAssign
 from nefia.api.hub.tunnels import Handover
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound, Permission
+from nefia.base.text import listed
 from nefia.config import ServiceConfig
 from nefia.config.tunnel.peer_names import composed
 from nefia.hub.peers.known_peer import FILE, KnownPeer
@@ -131,6 +132,12 @@ class Planner:
         return rows
 
     def _peer(self, name: str) -> KnownPeer:
+        if self.by and len(choices := self.directory.all_called(name)) > 1:
+            keys = [f"{it.public_key} of {it.person_name or 'nobody'}" for it in choices]
+            raise Conflict(
+                f"{len(choices)} devices have this name",
+                hint=f"give one of their public keys instead: {listed(keys)}",
+            )
         peer = require_in_cluster(self.directory, name)
         if peer.public_key in self._keys:
             raise Conflict("it is in the list twice")
@@ -175,7 +182,7 @@ class Planner:
         if alike:
             hint = "give the id of that person, or first add a namesake as a person"
             raise namesakes.is_in_doubt(name, alike, self.roster.now, hint)
-        guest = self.roster.new_guest(name)
+        guest = self.roster.new_guest(name) if self.by else self.roster.guest_of_command(name)
         self._added[name] = guest
         self._added[guest.id] = guest  # A refusal of a later row advises to give the id.
         self._known.add(guest)
@@ -219,8 +226,13 @@ def rights_after(
     return api.Rights(name, state.value, terms.group or None, roster.instant(terms.expires_ms))
 
 
-def suggest(peers: Iterable[KnownPeer], roster: Roster) -> api.Suggestions:
-    """Pair each machine with its owner label, if it has one. It is for somebody to check."""
+def suggest(
+    peers: Iterable[KnownPeer], directory: PeerDirectory, roster: Roster
+) -> api.Suggestions:
+    """Pair each machine with its owner label, if it has one. It is for somebody to check.
+
+    A machine that shares its name is given by its key, since the name may select the other device.
+    """
     spellings: defaultdict[str, set[str]] = defaultdict(set)
     for person in roster.everybody:
         spellings[person.name.casefold()].add(person.name)
@@ -230,6 +242,7 @@ def suggest(peers: Iterable[KnownPeer], roster: Roster) -> api.Suggestions:
             known = spellings[peer.owner.casefold()]
             if not known:
                 known.add(peer.owner)
-            found.append(api.Suggestion(peer.name, min(known) if len(known) == 1 else peer.owner))
+            device = peer.public_key if len(directory.all_called(peer.name)) > 1 else peer.name
+            found.append(api.Suggestion(device, min(known) if len(known) == 1 else peer.owner))
     found.sort(key=lambda each: (not each.person, each.person.casefold(), each.device))
     return api.Suggestions(found[: api.MAX_ASSIGNMENTS], len(found))

@@ -63,28 +63,31 @@ class Groups:
         )
 
     def detail(self, group: str) -> api.GroupDetail:
-        owned: defaultdict[Identity | None, list[str]] = defaultdict(list)
+        owned: defaultdict[Identity | None, list[KnownPeer]] = defaultdict(list)
         for device in self._devices.get(group, ()):
-            owned[device.identity].append(device.name)
+            owned[device.identity].append(device)
         counts = self._roster.index.device_counts
         people = [
-            api.GroupPerson(self._roster.shown(it, counts[it.identity]), tuple(owned[it.identity]))
+            api.GroupPerson(
+                self._roster.shown(it, counts[it.identity]),
+                tuple([each.name for each in owned[it.identity]]),
+            )
             for it in self._people.get(group, [])[: api.MAX_LISTED]
         ]
-        unowned = owned[None][: api.MAX_LISTED]
-        overridden = self._overridden(group)[: api.MAX_LISTED]
+        unowned = _names_by_key(owned[None])
+        overridden = _names_by_key(self._overridden(group))
         return api.GroupDetail(self._summary(group), people, unowned, overridden)
 
-    def _overridden(self, group: str) -> list[str]:
+    def _overridden(self, group: str) -> list[KnownPeer]:
         """Return the devices whose own group this is, although they are in another."""
         service = self._survey.directory.service
-        names = []
+        found = []
         for other, devices in self._devices.items():
             for device in devices if group and other != group else ():
                 profile = self._roster.profiles.get((service, device.public_key))
                 if profile and group_sources.own_group(profile) == group:
-                    names.append(device.name)
-        return sorted(names)
+                    found.append(device)
+        return sorted(found, key=lambda device: device.cursor)
 
     def _summary(self, group: str) -> api.GroupSummary:
         policy = self._survey.directory.policy
@@ -102,6 +105,10 @@ class Groups:
             guarded=tuple(dict.fromkeys(each.place for each in outcome.guarded)),
             similar_group=similar or None,
         )
+
+
+def _names_by_key(devices: list[KnownPeer]) -> dict[str, str]:
+    return {each.public_key: each.name for each in devices[: api.MAX_LISTED]}
 
 
 def _cursor_of(group: str) -> str:

@@ -53,7 +53,7 @@ def for_owner(owner: str, roster: Roster, *, is_namesake: bool) -> Person:
             step = f"they are kept out, as nefia person show {likeliest.id} says"
         hint = f"if so, {step}; if it is somebody else, add --namesake"
         raise namesakes.is_in_doubt(subject, alike, roster.now, hint)
-    return roster.new_guest(subject)
+    return roster.guest_of_command(subject)
 
 
 def require_group(person: Person, services: Iterable[ServiceConfig]) -> None:

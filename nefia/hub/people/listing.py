@@ -1,7 +1,7 @@
 """Lists and finds people, even if only a device, an invitation or a sign-in names them."""
 
 from bisect import bisect_right
-from collections.abc import Container, Mapping
+from collections.abc import Container, Iterable, Mapping
 from itertools import chain, count, islice
 
 from attrs import frozen
@@ -17,7 +17,7 @@ from nefia.hub.peers.people_index import PeopleIndex, cursor_of
 from nefia.hub.people import namesakes
 from nefia.hub.people.namesakes import KnownPeople
 from nefia.hub.search import Search
-from nefia.state.records import Identity, PeerProfile, PeerState, Person
+from nefia.state.records import Identity, PeerProfile, PeerState, Person, TunnelPeer
 from nefia.state.tunnels import rule
 
 MAX_NUMBERED_CHARACTERS = 200
@@ -66,12 +66,24 @@ class Roster:
         people = self.index.by_any_name
         return {*people.get(name, ()), *people.get(composed(name), ())}
 
-    def new_guest(self, subject: str, name: str = "") -> Person:
-        """Return a guest who shares nothing with a known person, even if they share the name."""
+    def new_guest(self, subject: str, name: str = "", beside: Container[Identity] = ()) -> Person:
+        """Return a guest who shares nothing with anybody, even if they share the name.
+
+        The id comes from the subject, and the history and open pages go by the id. So the subject
+        of a deleted guest is taken too, and so are the identities `beside` this guest in a list.
+        """
         numbered = (f"{subject[:MAX_NUMBERED_CHARACTERS]} ({number})" for number in count(2))
         identities = map(Identity.local, chain([subject], numbered))
-        free = next(each for each in identities if not self.with_identity(each))
+        free = next(it for it in identities if not (it in beside or self._was_ever_known(it)))
         return Person(free.issuer, free.subject, name or subject)
+
+    def _was_ever_known(self, who: Identity) -> bool:
+        return (who.issuer, who.subject) in self.records or self.with_identity(who) is not None
+
+    def guest_of_command(self, subject: str) -> Person:
+        """Return the new guest whom a command names. A later command finds them by this subject."""
+        who = Identity.local(subject)
+        return Person(who.issuer, subject, subject)
 
     def named(self, who: Identity) -> Person:
         """Return a person with a name to show, even if they have no record."""
@@ -109,19 +121,19 @@ class Roster:
         shown = [self.shown(each, counts[each.identity]) for each in page]
         return api.PersonPage(shown, cursor_of(page[-1]) if len(found) > len(page) else None)
 
-    def labelled(self, disabled: Container[str]) -> list[str]:
+    def labelled(self, disabled: Container[str]) -> list[TunnelPeer]:
         """Return the working devices whose owner is only a label, from an older release.
 
         Any of them may be a leaver's. No name tells, since a label may be a nickname.
         """
-        names = []
+        found = []
         for place, profile in self.profiles.items():
             peer = self.index.peers[place]
             works = rule.terms(peer, profile, self.records, self.now).state is PeerState.ACTIVE
             is_barred = peer.public_key in disabled or is_placeholder(peer.public_key)
             if works and not is_barred and self._is_only_labelled(profile):
-                names.append(peer.name)
-        return sorted(names)
+                found.append(peer)
+        return _by_name(found)
 
     def _is_only_labelled(self, profile: PeerProfile) -> bool:
         who = profile.identity
@@ -131,9 +143,9 @@ class Roster:
         has_stand_in = who.is_local and (who.issuer, who.subject) not in self.records
         return has_stand_in and profile.owner not in ("", who.subject)
 
-    def admitted_by(self, who: Identity) -> list[str]:
+    def admitted_by(self, who: Identity) -> list[TunnelPeer]:
         admitted = self.index.by_admitter.get(who, ())
-        return sorted(peer.name for peer, profile in admitted if profile.identity != who)
+        return _by_name(peer for peer, profile in admitted if profile.identity != who)
 
     def shown(self, person: Person, devices: int) -> api.Person:
         return api.Person(
@@ -152,6 +164,10 @@ class Roster:
 
     def instant(self, expires_ms: int) -> str | None:
         return format_instant(expires_ms + self.wall_offset_ms) if expires_ms else None
+
+
+def _by_name(peers: Iterable[TunnelPeer]) -> list[TunnelPeer]:
+    return sorted(peers, key=lambda peer: (peer.name, peer.public_key))
 
 
 def _standing(person: Person, devices: int, now: int) -> api.Standing:

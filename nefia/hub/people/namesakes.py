@@ -16,12 +16,14 @@ from typing import NamedTuple
 
 from nefia.base.errors import Conflict
 from nefia.base.text import listed
-from nefia.config.tunnel.peer_names import composed
+from nefia.config.tunnel.peer_names import as_name, composed
 from nefia.state.records import Identity, Person
 from nefia.state.tunnels import rule
 
 _APOSTROPHES = re.compile("['\N{RIGHT SINGLE QUOTATION MARK}]")
 _ADDRESS = re.compile(r"([^\s@]+)@[^\s@]+")
+_NUMBER = re.compile(r" \(\d+\)$")
+"""Ends the subject of a guest whose name or address was another guest's subject already."""
 _IMPERSONAL = re.compile(
     r"(?:laptop|notebook|desktop|pc|mac|macbook|phone|iphone|mobile|android|tablet|ipad|router"
     r"|device|loaner|spare|guest|home|work|old|new)?\d*|."
@@ -54,9 +56,11 @@ class KnownPeople:
     def add(self, person: Person) -> None:
         """Let the later rows of a list find the person of an earlier row."""
         self._by_id[person.id] = person
-        forms = _forms(*person.all_names)
+        forms = _forms(*person.all_names, _NUMBER.sub("", person.subject))
         for likeness in {it for text in forms for it in _likenesses_offered(text)}:
             self._by_likeness[likeness].append(person)
+        if person.identity.is_local:
+            self._by_likeness["subject", person.subject].append(person)
 
     def match(self, subject: str, name: str = "") -> Match:
         """`subject` would identify the guest: an email address, or else the name.
@@ -68,8 +72,13 @@ class KnownPeople:
 
         Case and the signs between words make no difference. The same words in another order or
         with ü as u or ue are alike, and so are Ann Roe, ann.roe@example.com and ann-roe-phone.
+
+        Up to 0.11.0, a list made the subject from the device's name. That has at most 40 characters
+        and no `+`, so an address is alike each guest whose subject may have come from it.
         """
         sought = {it for text in _forms(subject, name) if text for it in _likenesses_sought(text)}
+        if is_address(subject):
+            sought.add(("subject", as_name(subject.lower())))
         found = {person for it in sought for person in self._by_likeness.get(it, ())}
         alike = sorted(found, key=lambda person: (self._is_active(person), person.name, person.id))
         exact = [each for each in alike if each.identity == Identity.local(subject)]
