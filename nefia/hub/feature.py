@@ -42,6 +42,7 @@ from nefia.hub.actions.recheck_admin import RecheckAdmin
 from nefia.hub.actions.rechecks import Rechecks
 from nefia.hub.actions.reissuing import Reissuing
 from nefia.hub.actions.rule_admin import RuleAdmin
+from nefia.hub.address_check import AddressCheck
 from nefia.hub.answers.watches import Watches
 from nefia.hub.connections.replication import Replication
 from nefia.hub.diverted_ports import DivertedPorts
@@ -111,6 +112,7 @@ class HubServices:
         self._gateways = Gateways(site.clock, foreign_links=foreign)
         self._enforcers = Enforcers(site.clock, site.nursery, self._member_ports, foreign)
         self._kernel_check = KernelCheck(self._enforcers, site.clock)
+        self._address_check = AddressCheck(site.node, site.clock)
         self._watches = Watches(
             site.node.node_id,
             site.clock,
@@ -194,6 +196,7 @@ class HubServices:
         yield from forwarding_check.conditions(services)
         if self._site.has_guard:
             yield from self._kernel_check.conditions(services)
+            yield from self._address_check.conditions(services)
         yield from self._resolvers.conditions(services)
 
     async def _close_uplinks(self) -> None:

@@ -1,6 +1,7 @@
-"""Names, for `config check`, the peers and invitations that need a look before an upgrade."""
+"""Names, for `config check`, the peers, invitations and addresses that need a look before an upgrade."""
 
 from base64 import b64decode
+from contextlib import closing, suppress
 
 from nefia.api.cluster import SnapshotRecords
 from nefia.api.hub.grants import Invitation, TunnelInvitations
@@ -12,7 +13,12 @@ from nefia.cli.hub.forwarding_steps import MARK
 from nefia.cli.paging import all_pages
 from nefia.cli.snapshot import named
 lazy from nefia.config import Config
-lazy from nefia.config.schema.services import WireguardConfig
+lazy from nefia.config.schema.services import AddressConfig, WireguardConfig
+lazy from nefia.config.tunnel.wg_quick import read_tunnel_file
+lazy from nefia.hub.address_check import clause, ip_versions
+lazy from nefia.linux.ip_versions import why_new_link_refuses
+lazy from nefia.linux.netlink import NETLINK_ROUTE, Netlink
+lazy from nefia.services.virtual_ip.interfaces import why_ipv6_is_refused
 lazy from nefia.state.codec import RECORDS
 lazy from nefia.state.records import Identity, TunnelPeer
 
@@ -20,15 +26,35 @@ lazy from nefia.state.records import Identity, TunnelPeer
 def notes_on_vpn(setup: Setup, config: Config) -> list[str]:
     """Call it only while the cluster has not been upgraded."""
     tunnels = [each.name for each in config.services if isinstance(each, WireguardConfig)]
+    notes = _on_addresses(config)
     if not tunnels:
-        return []
-    notes = _on_undone_peers(setup)
+        return notes
+    notes += _on_undone_peers(setup)
     for service in tunnels:
         try:
             notes += _on_labels(setup, service) + _on_invitations(setup, service)
         except NefiaError as error:
             notes.append(f"nefia cannot tell whose the peers of {service} are: {error.message}.")
     return notes
+
+
+def _on_addresses(config: Config) -> list[str]:
+    """Name this node if it could not start a tunnel or a virtual IP, which 0.11.0 has not seen."""
+    services = config.services if config.cluster.may_lead else ()
+    clauses = []
+    for each in services:
+        with suppress(OSError, ValueError):  # The other checks report an unreadable file.
+            if isinstance(each, WireguardConfig):
+                for version in ip_versions(each, read_tunnel_file(each.config), services):
+                    if refusal := why_new_link_refuses(version):
+                        clauses.append(clause(each, version, refusal))
+            elif isinstance(each, AddressConfig):
+                with closing(Netlink(NETLINK_ROUTE)) as netlink:
+                    clauses.append(why_ipv6_is_refused(each, netlink))
+    return [
+        f"{MARK} {config.node_id} will be unfit to lead, since {each}."
+        for each in dict.fromkeys(filter(None, clauses))
+    ]
 
 
 def _on_labels(setup: Setup, service: str) -> list[str]:

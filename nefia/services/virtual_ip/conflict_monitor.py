@@ -32,7 +32,7 @@ from nefia.services.links import Links
 from nefia.services.virtual_ip.attachments import attachments
 from nefia.services.virtual_ip.claims import PAUSE_SECONDS, Claim, listen
 from nefia.services.virtual_ip.conflicts import WARNING_SECONDS, Conflicts, IsMember
-from nefia.services.virtual_ip.interfaces import on_tunnels
+from nefia.services.virtual_ip.interfaces import on_tunnels, why_ipv6_is_refused
 
 SCAN_SECONDS = 1.0
 LEADER_SCAN_SECONDS = 3.0
@@ -109,7 +109,8 @@ class AddressMonitor:
         self._suspects: set[tuple[bytes, int]] = set()
         """Short-lived copies in the last scan. The guard may have been removing them."""
         self._chosen: dict[str, list[int] | str] = {}
-        """For each service without an `interface`: the indexes of its interfaces, or why none."""
+        """For each service: why no interface would take its addresses, or else the indexes of its
+        interfaces if it names none."""
 
     def configure(self, configs: Sequence[ServiceConfig]) -> None:
         self._configs = [each for each in configs if isinstance(each, AddressConfig)]
@@ -122,11 +123,11 @@ class AddressMonitor:
 
     def why_no_link(self, config: AddressConfig) -> str:
         """Return the reason why a service has no working interface, or ""."""
-        if config.interface is not None:
-            return self.links.why_down(config.interface)
         chosen = self._chosen.get(config.name, [])
         if isinstance(chosen, str):
             return chosen
+        if config.interface is not None:
+            return self.links.why_down(config.interface)
         return next(filter(None, (self.links.why_down(self._name(each)) for each in chosen)), "")
 
     def _name(self, link: int) -> str:
@@ -183,8 +184,8 @@ class AddressMonitor:
     ) -> tuple[list[Address], list[Address], dict[str, list[int] | str], tuple[Attachment, ...]]:
         """Remove the stray copies. Raises OSError.
 
-        Returns the removed copies, the addresses that the guard has had to put back, the interfaces
-        of the services that name none, and the networks in which the virtual IPs would be.
+        Returns the removed copies, the addresses that the guard has had to put back, the next
+        `_chosen`, and the networks in which the virtual IPs would be.
         """
         if not is_serving and DIRECTORY.exists():
             # Imported late, since it would slow the daemon's start down.
@@ -197,6 +198,7 @@ class AddressMonitor:
             addresses = netlink.dump_addresses()
             table = AddressTable(addresses)
             found = tuple(attachments(configs, addresses, netlink.find_link))
+            chosen = {each.name: _links_for(netlink, table, each) for each in configs}
             copies = [
                 each
                 for config in configs
@@ -224,12 +226,7 @@ class AddressMonitor:
                     f"this node has the virtual IP {strays[0]} without running its service, and "
                     f"nefia cannot remove it ({error.strerror}); remove it with ip address delete"
                 ) from None
-        return (
-            strays,
-            put_back,
-            {each.name: _links_for(table, each) for each in configs if not each.interface},
-            found,
-        )
+        return strays, put_back, chosen, found
 
     # On the node that runs a service.
 
@@ -367,7 +364,9 @@ def _locate(config: AddressConfig) -> tuple[list[Address], list[Address]]:
         return [*filter(is_leased, _copies(netlink, table, config))], table.own
 
 
-def _links_for(table: AddressTable, config: AddressConfig) -> list[int] | str:
+def _links_for(netlink: Netlink, table: AddressTable, config: AddressConfig) -> list[int] | str:
+    if config.interface:
+        return why_ipv6_is_refused(config, netlink) or []
     try:
         return sorted(set(map(table.link_for, configured(config))))
     except OSError as error:

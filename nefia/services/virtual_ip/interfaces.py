@@ -1,16 +1,36 @@
 """Finds the interfaces that virtual IPs need and this machine lacks, before any service starts."""
 
+import socket
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 
 from nefia.config import ServiceConfig
 from nefia.config.schema.services import AddressConfig
+from nefia.linux.ip_versions import why_no_ipv6
+from nefia.linux.netlink import NETLINK_ROUTE, Netlink
 
 
 def on_tunnels(services: Sequence[ServiceConfig]) -> set[str]:
     """Return the address services on a tunnel's interface, which only the leader has."""
     tunnels = {each.created_interface for each in services} - {None}
     return {e.name for e in services if isinstance(e, AddressConfig) and e.interface in tunnels}
+
+
+def why_ipv6_is_refused(config: AddressConfig, netlink: Netlink) -> str:
+    """Return why the interface that a service names would refuse its IPv6 address, or "".
+
+    Without `interface`, the address goes to an interface that has IPv6 already.
+    """
+    if not config.interface or not any(":" in ip for ip in config.ips):
+        return ""
+    link = netlink.find_link(config.interface)
+    if link is None:
+        return ""
+    try:
+        why = why_no_ipv6(socket.if_indextoname(link))  # The service may give an altname.
+    except OSError:
+        return ""  # The interface has just gone, which is reported as such.
+    return why and f"{config.interface} could not get an IPv6 address: {why}"
 
 
 def missing_interfaces(services: Sequence[ServiceConfig]) -> Iterator[str]:
@@ -22,7 +42,6 @@ def missing_interfaces(services: Sequence[ServiceConfig]) -> Iterator[str]:
     if not addresses:
         return
     from nefia.guard.kinds.virtual_ip.address_table import AddressTable, configured
-    from nefia.linux.netlink import NETLINK_ROUTE, Netlink
 
     tunnels = {each.created_interface for each in services}
     with closing(Netlink(NETLINK_ROUTE)) as netlink:  # Unlike `socket`, it also finds altnames.
