@@ -513,29 +513,37 @@ class PeerChanged(Happening, tag="peer_changed", omit_defaults=True):
     """The peer's addresses and the networks behind it."""
     settings: tuple[str, ...] = ()
     """The new and former value of each of `owner`, `group` and `expires_at` that has changed."""
+    person: str = ""
+    """The id of the device's person. Empty for a machine, and before 0.12.0."""
 
 
-class PeerRenamed(Happening, tag="peer_renamed"):
+class PeerRenamed(Happening, tag="peer_renamed", omit_defaults=True):
     group = "tunnel"
     says = "{old_name} of {service} is renamed to {peer}"
     service: Public[str]
     peer: Public[str]
     old_name: str
+    person: str = ""
+    """The id of the device's person. Empty for a machine, and before 0.12.0."""
 
 
-class PeerSwitched(Happening, tag="peer_switched"):
+class PeerSwitched(Happening, tag="peer_switched", omit_defaults=True):
     group = "tunnel"
     says = "{peer} of {service} is {change}"
     service: Public[str]
     peer: Public[str]
     change: Public[Literal["disabled", "enabled"]]
+    person: str = ""
+    """The id of the device's person. Empty for a machine, and before 0.12.0."""
 
 
-class PeerRotated(Happening, tag="peer_rotated"):
+class PeerRotated(Happening, tag="peer_rotated", omit_defaults=True):
     group = "tunnel"
     says = "{peer} of {service} has a new key"
     service: Public[str]
     peer: Public[str]
+    person: str = ""
+    """The id of the device's person. Empty for a machine, and before 0.12.0."""
 
 
 class TunnelDefaultsChanged(Happening, tag="tunnel_defaults_changed", omit_defaults=True):
@@ -576,12 +584,14 @@ class ValueBeforeRestore(Happening, tag="value_before_restore"):
     """Its fields, each with the value that is lost."""
 
 
-class InvitationChanged(Happening, tag="peer_invitation"):
+class InvitationChanged(Happening, tag="peer_invitation", omit_defaults=True):
     group = "tunnel"
     says = "the invitation of {peer} to {service} is {change}"
     service: Public[str]
     peer: Public[str]
     change: Public[Literal["made", "revoked"]]
+    person: str = ""
+    """The id of the device's person. Empty for a machine, and before 0.12.0."""
 
 
 class SignInLinkChanged(Happening, tag="sign_in_link"):

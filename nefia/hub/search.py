@@ -10,6 +10,8 @@ from collections.abc import Iterable
 
 from attrs import frozen
 
+from nefia.base.text import ip_of
+
 _ACCENTS = re.compile("[\u0300-\u036f]")
 """The marks of other scripts, such as Japanese and Devanagari, make another letter."""
 _BASE_LETTERS = str.maketrans("øłđðħ\N{LATIN SMALL LETTER DOTLESS I}", "olddhi")
@@ -28,11 +30,14 @@ def folded(text: str) -> str:
 class Search:
     words: tuple[str, ...]
     """They are folded. A search without words finds everything."""
+    addresses: tuple[str, ...] = ()
+    """The words that are IP addresses, which may lie in the network behind a router."""
 
     @classmethod
     def of(cls, typed: str) -> Search:
         """A comma divides words too, as in "Müller, Jürgen"."""
-        return cls(tuple(dict.fromkeys(folded(typed).replace(",", " ").split())))
+        words = tuple(dict.fromkeys(folded(typed).replace(",", " ").split()))
+        return cls(words, tuple([each for each in words if "%" not in each and ip_of(each)]))
 
     @property
     def longest_word(self) -> str:

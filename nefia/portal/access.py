@@ -31,7 +31,7 @@ async def overview(visit: Visit) -> Response:
     entries = defaultdict(list)
     for each in entries_of(access.policy.rules):
         entries[each.group].append(each)
-    return visit.page("access", access=access, policy=access.policy, entries=entries)
+    return await visit.page("access", access=access, policy=access.policy, entries=entries)
 
 
 async def who(visit: Visit) -> Response:
@@ -42,10 +42,12 @@ async def who(visit: Visit) -> Response:
         if form["to"]:
             to = _value(form, "to", api.checked_question)
             ports = _values(form, "ports", api.checked_ports)
-            asked = PortalAccessWho(visit.secret, to, ports, PAGE_ROWS, visit.query("cursor"))
+            asked = PortalAccessWho(visit.secret, to, ports, PAGE_ROWS, visit.cursor)
             found = await visit.site.ask(asked)
-            return visit.page("access_who", form=form, found=found, pages=visit.pages(found.cursor))
-    return visit.page("access_who", form=form, found=None, wrong=wrong)
+            return await visit.page(
+                "access_who", form=form, found=found, pages=visit.pages(found.cursor)
+            )
+    return await visit.page("access_who", form=form, found=None, wrong=wrong)
 
 
 async def rule(visit: Visit) -> Response:
@@ -175,7 +177,7 @@ async def _editor(
             return await _preview_or_change(visit, edit(visit.form, access.policy))
     form = visit.form if visit.submitted and not visit.form["remove"] else stored(access.policy)
     groups = await visit.groups()
-    return visit.page(
+    return await visit.page(
         template, form=form, wrong=wrong, policy=access.policy, groups=groups, **values
     )
 
@@ -194,7 +196,7 @@ async def _preview_or_change(visit: Visit, edit: PolicyEdit) -> Response:
         (advice, fields | {"also": json.encode([*also, *advice.rules]).decode()})
         for advice in preview.effect.caused or ()
     ]
-    return visit.page("access_preview", preview=preview, fields=fields, offers=offers)
+    return await visit.page("access_preview", preview=preview, fields=fields, offers=offers)
 
 
 # The fields. Each raises Invalid.

@@ -18,7 +18,7 @@ async def assign_many(visit: Visit) -> Response:
             return await _take(visit, assigns=step == "assign")
     form = visit.form or Form(list=assignment_list.write(waiting.suggestions))
     most = api.MAX_ASSIGNMENTS
-    return visit.page("assign_many", form=form, wrong=wrong, waiting=waiting.count, most=most)
+    return await visit.page("assign_many", form=form, wrong=wrong, waiting=waiting.count, most=most)
 
 
 async def _take(visit: Visit, *, assigns: bool) -> Response:
@@ -53,7 +53,7 @@ async def _take(visit: Visit, *, assigns: bool) -> Response:
             if ended := sum(not it.handover.keeps_key for it in done.results if it.handover):
                 warnings.append(f"Send a new file for {words.count(ended, 'device')}.")
             return visit.done("/people", notice, in_effect=done.in_effect, warnings=warnings)
-    return visit.page(
+    return await visit.page(
         "assignments",
         preview=preview,
         ignored=ignored,

@@ -12,13 +12,14 @@ from nefia.portal.visit import PAGE_ROWS, Visit
 
 async def history(visit: Visit) -> Response:
     person = visit.query("person")
-    asked = PortalHistory(visit.secret, visit.search, PAGE_ROWS, visit.query("cursor"), person)
+    asked = PortalHistory(visit.secret, visit.search, PAGE_ROWS, visit.cursor, person)
     page = await visit.site.ask(asked)
-    return visit.page(
+    return await visit.page(
         "history",
         events=[*map(_worded, page.events)],
         pages=visit.pages(page.cursor),
         person=person,
+        names=page.names,
         kept=MAX_EVENTS,
     )
 

@@ -22,11 +22,11 @@ async def connections(visit: Visit) -> Response:
         since=first_day,
         until=last_day,
         limit=PAGE_ROWS,
-        cursor=visit.query("cursor"),
+        cursor=visit.cursor,
     )
     page = await visit.site.ask(asked)
     pages = visit.pages(page.cursor)
-    return visit.page("connections", entries=page.entries, log=page.log, pages=pages)
+    return await visit.page("connections", entries=page.entries, log=page.log, pages=pages)
 
 
 def _instant(visit: Visit, field: str, time_of_day: time) -> str:

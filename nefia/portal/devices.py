@@ -13,7 +13,6 @@ from msgspec.structs import replace
 from starlette.responses import JSONResponse, Response
 
 from nefia.api.hub import portal as api
-from nefia.api.hub.access import described
 from nefia.api.hub.access_answers import Advice
 from nefia.api.hub.people import LOST, Person
 from nefia.api.values import Duration
@@ -38,11 +37,10 @@ async def home(visit: Visit) -> Response:
         return await mine(visit)
     order: Any = visit.query("order") or None  # The daemon checks it.
     filters = {**FILTERS.get(visit.query("show"), {}), "order": order}
-    cursor = visit.query("cursor")
     group = visit.query("group")
-    listing = api.PortalList(visit.secret, PAGE_ROWS, cursor, visit.search, group, **filters)
+    listing = api.PortalList(visit.secret, PAGE_ROWS, visit.cursor, visit.search, group, **filters)
     page = await visit.site.ask(listing)
-    return visit.page(
+    return await visit.page(
         "devices",
         overview=await visit.site.ask(api.PortalOverview(visit.secret)),
         devices=page.devices,
@@ -54,7 +52,7 @@ async def home(visit: Visit) -> Response:
 
 
 async def mine(visit: Visit) -> Response:
-    return visit.page("mine", own=await visit.site.ask(api.PortalDevices(visit.secret)))
+    return await visit.page("mine", own=await visit.site.ask(api.PortalDevices(visit.secret)))
 
 
 # New keys.
@@ -71,7 +69,7 @@ async def add(visit: Visit) -> Response:
                 return question
             request = api.PortalAdd(visit.secret, name, keys.public, *settings, keys.retry_secret)
             return await _hand_out(visit, request, keys)
-    return visit.seeded_page(
+    return await visit.seeded_page(
         "add", wrong, warnings=await visit.warnings(), groups=await visit.groups()
     )
 
@@ -83,7 +81,7 @@ async def add_mine(visit: Visit) -> Response:
             keys = _keys(visit, name)
             request = api.PortalAddDevice(visit.secret, name, keys.public, keys.retry_secret)
             return await _hand_out(visit, request, keys)
-    return visit.seeded_page("add_mine", wrong)
+    return await visit.seeded_page("add_mine", wrong)
 
 
 async def rotate(visit: Visit) -> Response:
@@ -96,7 +94,7 @@ async def rotate(visit: Visit) -> Response:
                 return await _hand_out(visit, request, keys)
             except NotFound:
                 raise Stale(_list_of_namesakes(visit), words.OTHER_KEY) from None
-    return visit.seeded_page("rotate", wrong, device=(await as_seen(visit)).device)
+    return await visit.seeded_page("rotate", wrong, device=(await as_seen(visit)).device)
 
 
 def _keys(visit: Visit, name: str) -> handout.Keys:
@@ -201,13 +199,13 @@ async def device(visit: Visit) -> Response:
     known = api.Groups([])
     if visit.me.is_admin:
         known = await visit.site.ask(api.PortalGroups(visit.secret))
-    return visit.page(
+    return await visit.page(
         "device",
         device=shown.device,
         text=shown.config,
         link_expires_at=shown.link_expires_at,
         traffic_since=shown.traffic_since,
-        may_reach=None if shown.may_reach is None else described(shown.may_reach),
+        may_reach=None if shown.may_reach is None else words.reach(shown.may_reach),
         reaches_nothing=shown.may_reach == (),
         all_advice=shown.advice,
         has_lost_group=peer.group == LOST,
@@ -282,7 +280,9 @@ async def rename(visit: Visit) -> Response:
             name = visit.name(MAX_PEER_NAME_CHARACTERS)
             request = api.PortalRename(visit.secret, device.peer.public_key, name)
             return _done(visit, await visit.change(request), "renamed")
-    return visit.page("rename", device=device, form=visit.editor(name=device.label), wrong=wrong)
+    return await visit.page(
+        "rename", device=device, form=visit.editor(name=device.label), wrong=wrong
+    )
 
 
 @by_key
@@ -292,12 +292,12 @@ async def disable(visit: Visit) -> Response:
     is_router = device.locked == "routed"
     if not visit.submitted:
         if visit.me.is_admin and is_router:
-            return visit.page("disable", device=device)
+            return await visit.page("disable", device=device)
         return visit.site.redirect(url(device))
     if is_router and not visit.form["is_router"]:
         await visit.refuse_as_stale(url(device), "the device has become a router")
     changed = await visit.change(api.PortalDisable(visit.secret, device.peer.public_key))
-    if changed.device.peer.state != "disabled":
+    if not changed.device.is_disabled:
         return visit.site.redirect(url(device), words.UNDONE, "bad")
     return _done(visit, changed, "disabled")
 
@@ -306,7 +306,7 @@ async def disable(visit: Visit) -> Response:
 async def enable(visit: Visit) -> Response:
     device = (await as_seen(visit)).device
     changed = await visit.change(api.PortalEnable(visit.secret, device.peer.public_key))
-    if changed.device.peer.state == "disabled":
+    if changed.device.is_disabled:
         return visit.site.redirect(url(device), words.UNDONE, "bad")
     return _done(visit, changed, "enabled")
 
@@ -315,7 +315,7 @@ async def remove(visit: Visit) -> Response:
     if not visit.submitted:
         shown = await as_seen(visit)
         form = visit.editor(cannot_add=shown.cannot_add_again)
-        return visit.page("remove", device=shown.device, shown=shown, form=form)
+        return await visit.page("remove", device=shown.device, shown=shown, form=form)
     key = _seen_key(visit)
     try:
         shown = await visit.site.ask(api.PortalShow(visit.secret, key))

@@ -50,11 +50,11 @@ async def question(visit: Visit, regroupings: Sequence[Regrouping], back: str) -
     """Return the page that asks, or None if nothing guarded is gained or it is confirmed."""
     if not needs_answer(visit, regroupings) or await visit.is_repeat():
         return None
-    return page(visit, f"Open {_places(regroupings) or UNCHECKED}?", regroupings, back)
+    return await page(visit, f"Open {_places(regroupings) or UNCHECKED}?", regroupings, back)
 
 
-def page(visit: Visit, title: str, regroupings: Sequence[Regrouping], back: str) -> Response:
-    return visit.page(
+async def page(visit: Visit, title: str, regroupings: Sequence[Regrouping], back: str) -> Response:
+    return await visit.page(
         "gains",
         title=title,
         regroupings=regroupings,

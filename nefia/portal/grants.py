@@ -22,6 +22,7 @@ class Link(NamedTuple):
     """A row of the page with many links."""
 
     person: str
+    person_id: str | None
     device: str
     """The device's name, if it is worth showing beside the person's."""
     url: str
@@ -42,10 +43,10 @@ def link_secret(visit: Visit, device: str) -> str:
 
 
 async def invitations(visit: Visit) -> Response:
-    page = await visit.site.ask(
-        api.PortalInvitations(visit.secret, PAGE_ROWS, visit.query("cursor"))
+    page = await visit.site.ask(api.PortalInvitations(visit.secret, PAGE_ROWS, visit.cursor))
+    return await visit.page(
+        "invitations", invitations=page.invitations, pages=visit.pages(page.cursor)
     )
-    return visit.page("invitations", invitations=page.invitations, pages=visit.pages(page.cursor))
 
 
 async def open_invitations(visit: Visit) -> list[Invitation]:
@@ -68,7 +69,7 @@ async def revoke(visit: Visit) -> Response:
     if link and link.id != seen and (seen or visit.submitted):
         await visit.refuse_as_stale("/invitations", "another link has taken the place of that one")
     if link and not visit.submitted:
-        return visit.page("revoke", link=link)
+        return await visit.page("revoke", link=link)
     if link or await visit.is_repeat():
         answer = await visit.change(api.PortalUninvite(visit.secret, name, seen))
         if answer.revoked:
@@ -81,8 +82,8 @@ async def sign_ins(visit: Visit) -> Response:
     if who := visit.form["id"]:
         await visit.site.ask(api.PortalEndSignIns(visit.secret, who))
         return visit.site.redirect("/sign-ins", "The sign-in has ended.")
-    page = await visit.site.ask(api.PortalSignIns(visit.secret, PAGE_ROWS, visit.query("cursor")))
-    return visit.page("sign_ins", sign_ins=page.sign_ins, pages=visit.pages(page.cursor))
+    page = await visit.site.ask(api.PortalSignIns(visit.secret, PAGE_ROWS, visit.cursor))
+    return await visit.page("sign_ins", sign_ins=page.sign_ins, pages=visit.pages(page.cursor))
 
 
 async def sign_out(visit: Visit) -> Response:

@@ -13,8 +13,8 @@ TICKED = "person_"
 
 
 async def groups(visit: Visit) -> Response:
-    page = await visit.site.ask(api.PortalGroupList(visit.secret, PAGE_ROWS, visit.query("cursor")))
-    return visit.page("groups", groups=page.groups, pages=visit.pages(page.cursor))
+    page = await visit.site.ask(api.PortalGroupList(visit.secret, PAGE_ROWS, visit.cursor))
+    return await visit.page("groups", groups=page.groups, pages=visit.pages(page.cursor))
 
 
 async def group(visit: Visit) -> Response:
@@ -22,7 +22,7 @@ async def group(visit: Visit) -> Response:
         if visit.submitted:
             return await _move(visit)
     detail = await visit.site.ask(api.PortalGroup(visit.secret, visit.query("name")))
-    return visit.page(
+    return await visit.page(
         "group",
         detail=detail,
         own_ids=[each.person.id for each in detail.people if visit.is_me(each.person)],
@@ -46,7 +46,7 @@ async def _move(visit: Visit) -> Response:
         await visit.refuse_as_stale(here, "somebody whom you have ticked has left this group")
     preview = await visit.site.ask(api.PortalMovePeople(visit.secret, people, to, dry_run=True))
     if not gains.is_confirmed(visit, preview.regroupings) and not await visit.is_repeat():
-        return gains.page(visit, f"Move {counted} to {to}?", preview.regroupings, here)
+        return await gains.page(visit, f"Move {counted} to {to}?", preview.regroupings, here)
     moved = await visit.change(api.PortalMovePeople(visit.secret, people, to))
     notice = f"{counted} moved to {to}."
     return visit.done(

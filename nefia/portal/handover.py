@@ -16,10 +16,10 @@ async def assign(visit: Visit) -> Response:
     with words.mistakes() as wrong:
         if visit.submitted:
             return await _give(visit, device)
-    asked = PortalPeople(visit.search, None, PAGE_ROWS, visit.query("cursor"), secret=visit.secret)
+    asked = PortalPeople(visit.search, None, PAGE_ROWS, visit.cursor, secret=visit.secret)
     page = await visit.site.ask(asked)
     pages = visit.pages(page.cursor)
-    return visit.page("assign", device=device, people=page.people, pages=pages, wrong=wrong)
+    return await visit.page("assign", device=device, people=page.people, pages=pages, wrong=wrong)
 
 
 async def _give(visit: Visit, device: Device) -> Response:
@@ -38,7 +38,7 @@ async def _give(visit: Visit, device: Device) -> Response:
     leavers = gains.leavers_among([handover], [preview.device.peer.group])
     has_answer = gains.is_confirmed(visit, preview.regroupings) and visit.form["leavers"] == leavers
     if not has_answer and not await visit.is_repeat():
-        return visit.page(
+        return await visit.page(
             "handover",
             device=device,
             person=person,

@@ -41,12 +41,12 @@ async def _guest_with_address(visit: Visit) -> api.Person | None:
 async def _choose_person(visit: Visit) -> Response:
     """Offer the people whose name has the typed text. If there are none, it is a new person."""
     name = _typed_name(visit.search)
-    asked = api.PortalPeople(name, None, PAGE_ROWS, visit.query("cursor"), secret=visit.secret)
+    asked = api.PortalPeople(name, None, PAGE_ROWS, visit.cursor, secret=visit.secret)
     page = await visit.site.ask(asked)
     new_url = f"/invitations/new?{urlencode({'new': name})}"
     if name and not page.people:
         return RedirectResponse(new_url, 303)
-    return visit.page(
+    return await visit.page(
         "invite_whom",
         people=page.people,
         pages=visit.pages(page.cursor),
@@ -73,11 +73,11 @@ async def _device(visit: Visit, detail: api.PersonDetail | None) -> Response:
             invited = await visit.change(asked)
             changes_person = asked.person_group or asked.person_expires or asked.person_unset
             affected = [each.name for each in devices] if changes_person else []
-            return visit.page("invited", invited=invited, affected=affected)
+            return await visit.page("invited", invited=invited, affected=affected)
     form = visit.editor(**facts)
     if detail and not (visit.form or is_me):
         form["group"] = form["group"] or _shared_group(detail)
-    return visit.seeded_page(
+    return await visit.seeded_page(
         "invite",
         wrong,
         form=form,

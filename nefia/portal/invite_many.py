@@ -15,7 +15,7 @@ async def invite_many(visit: Visit) -> Response:
     with words.mistakes() as wrong:
         if visit.form["step"]:
             return await _preview_or_invite(visit, known)
-    return visit.page(
+    return await visit.page(
         "invite_many",
         wrong=wrong,
         warnings=await visit.warnings(),
@@ -38,14 +38,22 @@ async def _preview_or_invite(visit: Visit, known: Groups) -> Response:
     answer = await visit.change(request)
     rows = [*zip(guests, answer.results, strict=True)]
     if not answer.changed:
-        return visit.seeded_page(
-            "guests", {}, rows=rows, preview=answer, listed=listed, known=known
+        groups = [guest.group for guest, result in rows if not result.problem]
+        return await visit.seeded_page(
+            "guests",
+            {},
+            rows=rows,
+            preview=answer,
+            listed=listed,
+            known=known,
+            unknown_groups=words.unknown_groups(groups, known),
         )
     made = [(guest, result) for guest, result in rows if result.url]
     table = [(guest.full_name, guest.email, result.url) for guest, result in made]
-    return visit.page(
+    return await visit.page(
         "invited_many",
-        links=[grants.Link(guest.label, "", it.url, it.replaces_link) for guest, it in made],
+        links=[_link(guest, result) for guest, result in made],
+        unknown_groups=words.unknown_groups([guest.group for guest, _ in made], known),
         expires_at=answer.expires_at,
         refused=[_why_no_link(guest, result) for guest, result in rows if not result.url],
         file=downloads.offer_table("invitations.csv", [("Name", "Email", "Link"), *table]),
@@ -61,6 +69,11 @@ def _asked(visit: Visit, row: int, guest: Guest) -> api.Guest:
         new_secret=grants.link_secret(visit, guest.subject) if visit.form["confirmed"] else "",
         subject=guest.subject,
     )
+
+
+def _link(guest: Guest, result: api.GuestResult) -> grants.Link:
+    device = "" if result.device == guest.name else result.device
+    return grants.Link(guest.label, result.person, device, result.url, result.replaces_link)
 
 
 def _why_no_link(guest: Guest, result: api.GuestResult) -> str:

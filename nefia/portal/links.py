@@ -33,9 +33,8 @@ async def invitation(site: Site, request: Request) -> Response:
         code = 422 if wrong else 200
         return site.seeded_page(request, "invitation", code, invitation=status, wrong=wrong)
     seed_digest = site.seed_digest_of_link(request) if status.state == "used" else ""
-    return site.page(
-        request, "used", 410, state=status.state, obstacle=status.obstacle, seed_digest=seed_digest
-    )
+    shown = {"state": status.state, "obstacle": status.obstacle, "seed_digest": seed_digest}
+    return site.page(request, "used", 410, wrong=wrong, **shown)
 
 
 async def connection(site: Site, request: Request) -> Response:

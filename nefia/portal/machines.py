@@ -11,7 +11,7 @@ from nefia.portal.visit import Visit
 async def machines(visit: Visit) -> Response:
     cluster = await visit.site.ask(api.PortalMachines(visit.secret))
     problems, notices = conditions.entries(cluster)
-    return visit.page("machines", cluster=cluster, problems=problems, notices=notices)
+    return await visit.page("machines", cluster=cluster, problems=problems, notices=notices)
 
 
 async def hub(visit: Visit) -> Response:
@@ -28,7 +28,7 @@ async def begin_maintenance(visit: Visit) -> Response:
             await visit.site.ask(api.PortalDrain(visit.secret, machine.id))
             # There is no notice. The page says whether the machine may be switched off by now.
             return visit.site.redirect("/machines")
-    return visit.page("maintenance", machine=machine, wrong=wrong)
+    return await visit.page("maintenance", machine=machine, wrong=wrong)
 
 
 def _require_same_role(machine: api.Machine, confirmed_role: str) -> None:
@@ -44,7 +44,7 @@ async def end_maintenance(visit: Visit) -> Response:
         if visit.submitted:
             await visit.site.ask(api.PortalResume(visit.secret, machine.id))
             return visit.site.redirect("/machines", f"The maintenance of {machine.id} has ended.")
-    return visit.page("end_maintenance", machine=machine, wrong=wrong)
+    return await visit.page("end_maintenance", machine=machine, wrong=wrong)
 
 
 async def _machine(visit: Visit) -> api.Machine:

@@ -22,7 +22,7 @@ async def name_servers(visit: Visit) -> Response:
             notice = "Saved. Each device needs a new file to use these name servers."
             return visit.site.redirect("/invitations/outdated", notice)
     form = visit.editor(dns=", ".join(stored.dns))
-    return visit.page(
+    return await visit.page(
         "name_servers", wrong=wrong, form=form, all_advice=stored.advice, hub=stored.hub
     )
 

@@ -32,4 +32,4 @@ async def passkeys(visit: Visit) -> Response:
         await visit.site.ask(api.PortalRevokePasskey(visit.secret, who))
         return visit.site.redirect("/passkeys", "The passkey no longer works.")
     listed = await visit.site.ask(api.PortalPasskeys(visit.secret))
-    return visit.page("passkeys", passkeys=listed.passkeys)
+    return await visit.page("passkeys", passkeys=listed.passkeys)

@@ -20,10 +20,9 @@ SUSPENDED = ("suspended", "deleted")
 
 async def people(visit: Visit) -> Response:
     state: Any = visit.query("show") or None
-    cursor = visit.query("cursor")
-    asked = api.PortalPeople(visit.search, state, PAGE_ROWS, cursor, secret=visit.secret)
+    asked = api.PortalPeople(visit.search, state, PAGE_ROWS, visit.cursor, secret=visit.secret)
     page = await visit.site.ask(asked)
-    return visit.page("people", people=page.people, pages=visit.pages(page.cursor))
+    return await visit.page("people", people=page.people, pages=visit.pages(page.cursor))
 
 
 async def add(visit: Visit) -> Response:
@@ -35,7 +34,7 @@ async def add(visit: Visit) -> Response:
             added = await visit.change(asked)
             done = "exists already, so nobody was added" if added.existed else "was added"
             return _done(visit, added, done)
-    return visit.page("add_person", wrong=wrong)
+    return await visit.page("add_person", wrong=wrong)
 
 
 async def person(visit: Visit) -> Response:
@@ -45,7 +44,7 @@ async def person(visit: Visit) -> Response:
     detail = await _detail(visit)
     it = detail.person
     known = await visit.site.ask(PortalGroups(visit.secret))
-    return visit.page(
+    return await visit.page(
         "person",
         detail=detail,
         is_me=visit.is_me(it),
@@ -97,7 +96,7 @@ async def _save(visit: Visit) -> Response:
 async def suspend(visit: Visit) -> Response:
     """It is never stale. Whatever a leaver has got since the question must end too."""
     if not visit.submitted:
-        return _question(visit, "suspend_person", await _detail(visit))
+        return await _question(visit, "suspend_person", await _detail(visit))
     person = (await _detail(visit)).person
     detail = await visit.change(api.PortalSuspendPerson(person.id, secret=visit.secret))
     return _shut_out(visit, detail, "is suspended")
@@ -115,7 +114,9 @@ async def resume(visit: Visit) -> Response:
 async def remove(visit: Visit) -> Response:
     detail = await _detail(visit)
     if not visit.submitted:
-        return _question(visit, "remove_person", detail, form=visit.editor(**_standing(detail)))
+        return await _question(
+            visit, "remove_person", detail, form=visit.editor(**_standing(detail))
+        )
     await visit.require_as_seen(_url(detail.person), **_standing(detail))
     detail = await visit.change(api.PortalRemovePerson(_who(visit), secret=visit.secret))
     return _shut_out(visit, detail, "is suspended, and has no devices left")
@@ -132,7 +133,7 @@ async def rename(visit: Visit) -> Response:
                 _who(visit), _name(visit), is_namesake, keep_key, secret=visit.secret
             )
             return _done(visit, await visit.change(asked), "was renamed")
-    return visit.page(
+    return await visit.page(
         "rename_person", person=person, form=visit.editor(name=person.name), wrong=wrong
     )
 
@@ -152,7 +153,7 @@ async def delete(visit: Visit) -> Response:
             return visit.done("/people", notice, in_effect=True, warnings=ended)
     detail = await _detail(visit)
     form = visit.editor(**_what_ends(detail))
-    return _question(visit, "delete_person", detail, form=form, wrong=wrong)
+    return await _question(visit, "delete_person", detail, form=form, wrong=wrong)
 
 
 def _what_ends(detail: api.PersonDetail) -> dict[str, str]:
@@ -160,8 +161,8 @@ def _what_ends(detail: api.PersonDetail) -> dict[str, str]:
     return {"state": detail.person.state, "invitations": fact_of(detail.invitations)}
 
 
-def _question(visit: Visit, template: str, detail: api.PersonDetail, **more: Any) -> Response:
-    return visit.page(template, person=detail.person, detail=detail, **more)
+async def _question(visit: Visit, template: str, detail: api.PersonDetail, **more: Any) -> Response:
+    return await visit.page(template, person=detail.person, detail=detail, **more)
 
 
 def _name(visit: Visit) -> str:

@@ -15,8 +15,8 @@ from nefia.portal.visit import PAGE_ROWS, Visit
 async def rechecks(visit: Visit) -> Response:
     if visit.submitted:
         return await _confirm(visit)
-    page = await visit.site.ask(api.PortalRechecks(visit.secret, PAGE_ROWS, visit.query("cursor")))
-    return visit.page(
+    page = await visit.site.ask(api.PortalRechecks(visit.secret, PAGE_ROWS, visit.cursor))
+    return await visit.page(
         "rechecks", listed=page, explained=api.explained, pages=visit.pages(page.cursor)
     )
 

@@ -36,12 +36,14 @@ async def reissue(visit: Visit) -> Response:
                 await visit.require_as_seen(devices.url(device), link=link)
             request = _request(visit, visit.form["key"], lost=lost)
             invited = await visit.change(replace(request, name=device.peer.public_key))
-            return visit.page(
+            return await visit.page(
                 "invited", invited=invited, lost=lost or device.is_lost or device.needs_file
             )
     form = visit.editor(link=link)
     valid = grants.VALID_DAYS
-    return visit.seeded_page("reissue", wrong, form=form, device=device, lost=lost, valid=valid)
+    return await visit.seeded_page(
+        "reissue", wrong, form=form, device=device, lost=lost, valid=valid
+    )
 
 
 def _request(visit: Visit, key: str, *, lost: bool = False) -> api.PortalReissue:
@@ -63,7 +65,7 @@ async def outdated(visit: Visit) -> Response:
             skipped.append((device, why))
         else:
             due.append(device)
-    return visit.seeded_page(
+    return await visit.seeded_page(
         "outdated",
         wrong,
         devices=due[:MAX_AT_ONCE],
@@ -109,8 +111,9 @@ async def _reissue_all(visit: Visit) -> Response:
     names = {key: name for key, _, name in pairs}
     links, refused = await _make_links(visit, names, await _linked_keys(visit))
     rows = [(made.invitation.name, _whose(made), made.url) for made in links]
-    return visit.page(
+    return await visit.page(
         "invited_many",
+        unknown_groups="",
         links=[*map(_link, links)],
         expires_at=min((made.invitation.expires_at for made in links), default=None),
         refused=[f"{names[key]} got no link. {why}" for key, why in refused.items()],
@@ -149,7 +152,8 @@ async def _make_links(
 def _link(made: Invited) -> grants.Link:
     device = made.invitation.name
     person = _whose(made) or device
-    return grants.Link(person, "" if person == device else device, made.url, made.replaced)
+    shown_device = "" if person == device else device
+    return grants.Link(person, made.invitation.person, shown_device, made.url, made.replaced)
 
 
 def _whose(made: Invited) -> str:

@@ -5,6 +5,7 @@ import hmac
 import json
 import re
 import secrets
+from collections.abc import Mapping
 from contextlib import aclosing
 from functools import cache
 from pathlib import Path
@@ -13,6 +14,7 @@ from urllib.parse import parse_qsl, quote, unquote
 
 import jinja2
 import trio
+from attrs import field, frozen
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
@@ -69,6 +71,20 @@ class Form(dict[str, str]):
         return ""
 
 
+@frozen
+class Namesakes:
+    """Tells a template what sets a person apart from others of that name."""
+
+    marks: Mapping[str, str] = field(factory=dict)
+    """The address or the id of each person who has a namesake, by id."""
+    asked: set[str] = field(factory=set)
+    """The ids of the people whom the template has shown."""
+
+    def mark_of(self, person_id: str) -> str:
+        self.asked.add(person_id)
+        return self.marks.get(person_id, "")
+
+
 def is_secret(text: str) -> bool:
     """Whether it is worth asking the daemon about the secret of a link or a sign-in."""
     return _SECRET.fullmatch(text) is not None
@@ -109,6 +125,7 @@ class Site:
             "notice": notice and (tone, notice),
             "form": getattr(request.state, "form", Form()),
             "wrong": {},
+            "namesakes": Namesakes(),
         }
         text = self._templates.get_template(f"{template}.html").render(defaults | values)
         response = HTMLResponse(text, status)

@@ -8,6 +8,7 @@ the facts on which its reader decides. If one has changed, the form is `Stale` a
 import json
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from datetime import UTC, datetime, time
+from functools import partial
 from hashlib import sha256
 from typing import Any, TypeAlias
 from urllib.parse import urlencode
@@ -19,7 +20,8 @@ from starlette.responses import Response
 from nefia.api.hub import portal as api
 from nefia.api.hub.people import Person, PersonDetail, PortalPerson
 from nefia.api.values import Duration
-from nefia.portal.site import SIGN_IN, Form, Site, Stale, is_secret
+from nefia.base.errors import NefiaError
+from nefia.portal.site import SIGN_IN, Form, Namesakes, Site, Stale, is_secret
 from nefia.portal.times import Times
 from nefia.portal.words import CHANGES, NOT_IN_EFFECT, Invalid
 
@@ -46,6 +48,11 @@ class Visit:
 
     def query(self, name: str) -> str:
         return self.request.query_params.get(name, "").strip()
+
+    @property
+    def cursor(self) -> str:
+        """It is the daemon's text, in which spaces count."""
+        return self.request.query_params.get("cursor", "")
 
     @property
     def search(self) -> str:
@@ -127,18 +134,38 @@ class Visit:
         edited = Form({n: self.form[n] for n in names if self.form[n] != self.form[f"old_{n}"]})
         return edited, tuple(name for name, value in edited.items() if not value)
 
-    def page(self, template: str, **values: Any) -> Response:
-        return self.site.page(self.request, template, 422 if values.get("wrong") else 200, **values)
+    async def page(self, template: str, **values: Any) -> Response:
+        status = 422 if values.get("wrong") else 200
+        return await self._with_people(
+            partial(self.site.page, self.request, template, status, **values)
+        )
 
-    def seeded_page(self, template: str, wrong: dict[str, str], **values: Any) -> Response:
+    async def seeded_page(self, template: str, wrong: dict[str, str], **values: Any) -> Response:
         status = 422 if wrong else 200
-        return self.site.seeded_page(self.request, template, status, wrong=wrong, **values)
+        render = partial(self.site.seeded_page, self.request, template, status, wrong=wrong)
+        return await self._with_people(partial(render, **values))
+
+    async def _with_people(self, render: Callable[..., Response]) -> Response:
+        """Render a page, ask which of its people have a namesake, and if any has, render it again.
+
+        So no handler has to know whom its template shows.
+        """
+        shown = Namesakes()
+        response = render(namesakes=shown)
+        if not (shown.asked and self.me.is_admin):
+            return response
+        people = tuple(sorted(shown.asked)[: api.MAX_SHOWN_PEOPLE])
+        try:
+            marks = (await self.site.ask(api.PortalNamesakes(self.secret, people))).marks
+        except NefiaError:  # The page may have a link that is shown only once.
+            marks = {each: each for each in people}
+        return render(namesakes=Namesakes(marks)) if marks else response
 
     def pages(self, cursor: str | None) -> dict[str, str]:
         """Return the addresses of a list's first and next page, or "" where there is none."""
         query = {key: value for key, value in self.request.query_params.items() if key != "cursor"}
         return {
-            "first": f"?{urlencode(query)}" if self.query("cursor") else "",
+            "first": f"?{urlencode(query)}" if self.cursor else "",
             "next": f"?{urlencode(query | {'cursor': cursor})}" if cursor else "",
         }
 

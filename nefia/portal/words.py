@@ -1,5 +1,6 @@
 """Puts states, times and refusals into words for people who do not know nefia."""
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
@@ -12,7 +13,7 @@ from nefia.api.hub.access_entries import RuleEntry
 from nefia.api.hub.grants import Obstacle
 from nefia.api.hub.machines import Machine
 from nefia.api.hub.people import LOST, Person, PersonDevice
-from nefia.api.hub.portal import REFUSALS, Device
+from nefia.api.hub.portal import REFUSALS, Device, Groups
 from nefia.base.errors import NefiaError
 from nefia.base.text import format_size, listed
 from nefia.portal.times import Times
@@ -259,8 +260,8 @@ def similar_group(name: str | None, with_access: Iterable[str] | None) -> str:
     return meant and case_advice(name, meant)
 
 
-def reach(rules: tuple[access.Rule, ...] | None) -> str:
-    return "everything" if rules is None else access.described(rules)
+def reach(rules: tuple[access.Rule, ...] | None) -> list[str]:
+    return ["everything"] if rules is None else access.described_lines(rules)
 
 
 def sentence(clause: str) -> str:
@@ -298,6 +299,19 @@ def change_of_known(person: Person, group: str, last_day: str, times: Times) -> 
     if last_day and last_day != former_day:
         said.append(f"Their last day changes from {former_day or 'none'} to {last_day}.")
     return " ".join(said)
+
+
+def unknown_groups(groups: Iterable[str], known: Groups) -> str:
+    """Return how many of these new people get a group that is probably mistyped, or ""."""
+    usable = known.groups if known.with_access is None else known.with_access
+    counts = Counter(each for each in groups if each and each not in usable)
+    if not counts:
+        return ""
+    which = listed([f"{name} ({number})" for name, number in counts.items()])
+    whom = count(counts.total(), "person")
+    if known.with_access is None:
+        return f"For {whom}, the group is one that no device has yet: {which}."
+    return f"For {whom}, the group has no access rules, so they reach nothing: {which}."
 
 
 def places(targets: Iterable[str]) -> str:

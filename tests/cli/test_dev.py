@@ -415,6 +415,8 @@ def test_the_portal_shows_a_failover_and_no_outage(start: Start) -> None:
     until(lambda: 'class="notice good" id="survives"' in machines(), "a green page")
     assert 'id="demo"' in machines()
     assert "notice bad" not in machines()
+    with browser.open(link[1]) as devices:
+        assert "notice bad" not in devices.read().decode()
 
     os.kill(int(re.search(r"kill -9 (\d+)", screen)[1]), signal.SIGKILL)
 

@@ -18,6 +18,8 @@ class Element:
     """A checkbox that is not ticked has None, and is not sent."""
     row: Element | None = field(default=None, eq=False, repr=False)
     """The row of a table that it is in."""
+    within: Element | None = field(default=None, eq=False, repr=False)
+    """Its parent."""
 
 
 class Page(HTMLParser):
@@ -32,13 +34,14 @@ class Page(HTMLParser):
         form = next((each for each in self._open if each.tag == "form"), None)
         element = Element(tag, {name: value or "" for name, value in attrs}, form)
         element.row = next((each for each in self._open if each.tag == "tr"), None)
+        element.within = self._open[-1] if self._open else None
         self.elements.append(element)
         if element.attrs.get("type") == "checkbox":
             is_ticked = "checked" in element.attrs
             form.fields[element.attrs["name"]] = element.attrs["value"] if is_ticked else None
         elif tag in ("input", "select", "textarea") and form:
             form.fields[element.attrs["name"]] = element.attrs.get("value", "")
-        if tag not in ("input", "meta", "link", "img"):
+        if tag not in ("input", "meta", "link", "img", "br"):
             self._open.append(element)
 
     def handle_endtag(self, tag):

@@ -222,7 +222,16 @@ class Rule(Struct, frozen=True):
 
 
 def described(rules: Sequence[Rule]) -> str:
-    """Return what these rules open, such as `10.1.0.0/16 (22/tcp, icmp), hub`."""
+    """Return what these rules open, such as `10.1.0.0/16 (22/tcp, icmp), hub`.
+
+    After an exception, a comma would read as if the next target were excepted too.
+    """
+    has_exception = any(rule.excluded for rule in rules)
+    return ("; " if has_exception else ", ").join(described_lines(rules))
+
+
+def described_lines(rules: Sequence[Rule]) -> list[str]:
+    """Return a line for each target that these rules open."""
     ports: dict[str, list[str | None]] = {}
     # An exception that another rule opens whole would read as if it were closed.
     whole = {rule.to for rule in rules if not rule.ports and not rule.excluded}
@@ -230,11 +239,11 @@ def described(rules: Sequence[Rule]) -> str:
         excluded = [each for each in rule.excluded or () if each not in whole]
         but = f" except {' and '.join(excluded)}" if excluded else ""
         ports.setdefault(rule.in_names or rule.to + but, []).append(rule.ports)
-    parts = (
+    lines = [
         to if None in some else f"{to} ({', '.join(dict.fromkeys(filter(None, some)))})"
         for to, some in ports.items()
-    )
-    return ", ".join(parts) or "nothing"
+    ]
+    return lines or ["nothing"]
 
 
 class GroupAccess(Struct):

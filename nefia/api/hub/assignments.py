@@ -72,6 +72,8 @@ class AssignmentResult(Struct, kw_only=True):
     """If the assignment `changes` the peer's person, what the peer keeps."""
     public_key: str | None = None
     """The peer's key before. It is also set with a `problem`, if there is such a peer."""
+    former_person_id: str | None = None
+    """The id of the peer's person before."""
 
 
 class Assigned(Struct):

@@ -88,6 +88,8 @@ class EventPage(Struct):
     events: list[HistoryEvent]
     """Newest first."""
     cursor: NextCursor
+    names: dict[str, str] = {}
+    """The present name of each `person` in their data, by id."""
 
 
 class PortalHistory(WithSecret[EventPage]):

@@ -27,8 +27,8 @@ class GroupSummary(Struct, kw_only=True):
     """The group's name. Empty for the people and devices without a group."""
     people: int
     """The number of people who have the group, or a device in it."""
-    person_names: tuple[str, ...]
-    """The names of the first 5 of those people."""
+    person_names: dict[str, str]
+    """The names of the first 5 of those people, by id."""
     devices: int
     """The number of devices in the group that are not removed."""
     may_reach: tuple[Rule, ...] | None

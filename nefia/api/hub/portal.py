@@ -42,6 +42,7 @@ MAX_CONNECTIONS = 32
 MAX_CLAIM_VALUES = 1_000
 MAX_TOKEN_CHARACTERS = 16 << 10
 MAX_GROUPS = 1_000
+MAX_SHOWN_PEOPLE = 1_000
 MAX_DEVICE_NAME_CHARACTERS = 31
 NO_PRIVATE_KEY = "<its own>"
 """Stands for the private key in a peer's file."""
@@ -430,6 +431,8 @@ class Device(Struct, kw_only=True):
     """The access rules open nothing to its group."""
     person_state: str | None = None
     """The `state` of its person, if that is not `active`."""
+    is_disabled: bool = False
+    """The device itself is disabled, and stays so when its person's access returns."""
 
 
 class OwnDevices(Struct):
@@ -590,6 +593,8 @@ class Overview(Struct, kw_only=True):
     """Those of all members, except that a drained voter is down, and that no standby is ready."""
     drained: tuple[str, ...] = ()
     """The members that are in maintenance."""
+    is_demo: bool = False
+    """The tunnel is that of `nefia dev`, which never runs."""
 
 
 class PortalOverview(WithSecret[Overview]):
@@ -605,9 +610,9 @@ class DevicePage(Struct):
     devices: list[Device]
     """The peers, the connected ones first."""
     cursor: NextCursor
-    reach: dict[str, str] = {}
-    """What each of their groups may reach, in at most 80 characters. The devices without a group
-    are under the empty name."""
+    reach: dict[str, list[str]] = {}
+    """The first lines of what each of their groups may reach. The devices without a group are
+    under the empty name."""
 
 
 class PortalList(WithSecret[DevicePage]):
@@ -632,6 +637,23 @@ class PortalList(WithSecret[DevicePage]):
     """Sort by this, lowest first, instead of listing the connected peers first."""
     outdated: bool = False
     """Only the peers whose files have `outdated` lines."""
+
+
+class Marks(Struct):
+    """What tells people from their namesakes."""
+
+    marks: dict[str, str]
+    """By id, the email address or else the id of each person whose name another has too."""
+
+
+class PortalNamesakes(WithSecret[Marks]):
+    """Say which of these people share their name. For administrators. Internal."""
+
+    action = "portal_namesakes"
+    reads_only = True
+
+    people: Annotated[tuple[PersonName, ...], Meta(max_length=MAX_SHOWN_PEOPLE)]
+    """Their ids."""
 
 
 class Groups(Struct):

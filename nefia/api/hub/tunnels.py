@@ -517,8 +517,9 @@ class TunnelList(Read[PeerPage]):
     limit: PageLimit = DEFAULT_PAGE_RECORDS
     cursor: Cursor = ""
     search: str = ""
-    """Only peers with each of these words in their name, person's name, owner, group or networks,
-    whatever the case and the accents, or with this public key."""
+    """Only peers with each of these words in their name, their person's names or subject, their
+    owner, group or networks, whatever the case and the accents, or with this public key. An address
+    also finds the router that has it, and `lost` the peers that were reported lost."""
     owner: str = ""
     """Only the peers of this owner."""
     group: str = ""

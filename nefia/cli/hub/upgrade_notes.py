@@ -1,4 +1,4 @@
-"""Names, for `config check`, the peers, invitations and addresses that need a look before an upgrade."""
+"""Names, for `config check`, what needs a look before an upgrade: peers, links and addresses."""
 
 from base64 import b64decode
 from contextlib import closing, suppress
@@ -46,8 +46,8 @@ def _on_addresses(config: Config) -> list[str]:
         with suppress(OSError, ValueError):  # The other checks report an unreadable file.
             if isinstance(each, WireguardConfig):
                 for version in ip_versions(each, read_tunnel_file(each.config), services):
-                    if refusal := why_new_link_refuses(version):
-                        clauses.append(clause(each, version, refusal))
+                    refusal = why_new_link_refuses(version)
+                    clauses.append(refusal and clause(each, version, refusal))
             elif isinstance(each, AddressConfig):
                 with closing(Netlink(NETLINK_ROUTE)) as netlink:
                     clauses.append(why_ipv6_is_refused(each, netlink))

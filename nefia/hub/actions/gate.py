@@ -117,4 +117,8 @@ def act_as(grant: Grant) -> None:
     if grant.kind in INVITATIONS:
         set_caller(f"{name} (invited)", origin=grant.origin)
     else:
-        set_caller(f"{name} (portal {grant.person or grant.id})", origin=grant.origin)
+        # The whole name identifies an administrator with a link, whose sign-in can thus be named.
+        is_identified = grant.identity is None and name == grant.name
+        set_caller(
+            f"{name} (portal {grant.id if is_identified else grant.holder.id})", origin=grant.origin
+        )

@@ -67,7 +67,7 @@ def other_names(name: str, person: Person) -> list[str]:
     """Return names to propose for a person's device whose name is taken, the best first."""
     numbers = [f"-{number}" for number in range(2, MAX_PROPOSED_NUMBER)]
     numbered = [name[: MAX_PEER_NAME_CHARACTERS - len(each)] + each for each in numbers]
-    if name == as_name(person.name) or "@" in name:
+    if as_name(person.name) in ("", name) or "@" in name:
         return numbered
     return [as_name(f"{name}-{person.name}"), *numbered]
 
@@ -362,11 +362,13 @@ class GrantActions:
 
     async def revoke(self, command: RevokeGrants, request_id: str = "") -> api.Revoked:
         is_retry = self._node.machine.remembers(request_id)
+        opened = self._node.machine.tunnels.grants.invitations(command.service, self._hubs.now())
+        person = next((it.invitee.id for it in opened if it.name == command.who and it.invitee), "")
         outcome = await self.commit(command, request_id)
         assert isinstance(outcome, SweepOutcome)
         if outcome.affected and not is_retry:
             await self._hubs.record(
-                InvitationChanged(command.service, command.who, "revoked")
+                InvitationChanged(command.service, command.who, "revoked", person)
                 if command.service
                 else SignInsEnded(command.who or "all", outcome.affected)
             )

@@ -9,7 +9,7 @@ from nefia.admin.redaction import redacted
 from nefia.api.folding import folded
 from nefia.api.hub import grants, tunnels
 from nefia.api.hub import portal as api
-from nefia.api.hub.access import described
+from nefia.api.hub.access import described_lines
 from nefia.api.hub.people import LOST
 from nefia.api.hub.portal import refusal
 from nefia.api.portal_words import title_of
@@ -20,15 +20,17 @@ from nefia.config.tunnel.peer_names import as_stored, composed
 from nefia.diagnosis.verdict import Verdict
 from nefia.diagnosis.why import degradations, silent_voters
 from nefia.hub.actions.gate import Gate
-from nefia.hub.actions.machines import public_verdict
+from nefia.hub.actions.machines import is_demo, public_verdict
 from nefia.hub.actions.peer_lookup import PeerLookup
 from nefia.hub.actions.together import Attempt
 from nefia.hub.actions.visit import check, check_settings
 from nefia.hub.hubs import connected_keys, hub_of
+from nefia.hub.people.listing import Roster
 from nefia.state.commands import RevokeGrants
 from nefia.state.records import AccessPolicy, PeerState
 from nefia.state.tunnels import validation
 
+MAX_REACH_LINES = 3
 MAX_REACH_CHARACTERS = 80
 """A row of the list has room for this much. The device's page has the rest."""
 
@@ -54,10 +56,12 @@ class HelpDesk:
             known = visit.rules.tunnels.grants
             public_status = redacted(status)
             drained = self._node.placement_requests.drains()
+            demo = is_demo(self._node, visit.portal, hub.service)
+            verdict = public_verdict(self._node, without_service=hub.service if demo else "")
             return api.Overview(
                 tunnel=hub.service,
                 node_id=status.node_id,
-                up=hub.up,
+                up=hub.up or demo,
                 endpoint=hub.endpoint,
                 failure_tolerance=status.failure_tolerance,
                 service_tolerance=status.service_tolerance or 0,
@@ -72,8 +76,9 @@ class HelpDesk:
                 voters=len(status.evidence.voters),
                 down=tuple(silent_voters(status)),
                 problems=tuple(degradations(public_status)),
-                unplanned_problems=_unplanned_problems(public_verdict(self._node), drained),
+                unplanned_problems=_unplanned_problems(verdict, drained),
                 drained=tuple(sorted(drained)),
+                is_demo=demo,
             )
 
     @performs(api.PortalForm)
@@ -102,6 +107,16 @@ class HelpDesk:
             policy = visit.directory.policy
             reach = await self._hubs.in_thread(lambda: _reach_in_words(policy, groups))
             return api.DevicePage([visit.device(each) for each in page.peers], page.cursor, reach)
+
+    @performs(api.PortalNamesakes)
+    async def portal_namesakes(self, request: api.PortalNamesakes) -> api.Marks:
+        await self._gate.admin(request.secret)
+        async with self._gate.turn(request):
+            roster = Roster.of(self._hubs)
+            marks = await self._hubs.in_thread(
+                lambda: {each: mark for each in request.people if (mark := roster.mark_of(each))}
+            )
+            return api.Marks(marks)
 
     @performs(api.PortalGroups)
     async def portal_groups(self, request: api.PortalGroups) -> api.Groups:
@@ -216,13 +231,17 @@ class HelpDesk:
             return await self._grants.revoke(RevokeGrants(composed(request.who), by=grant.hash))
 
 
-def _reach_in_words(policy: AccessPolicy, groups: Iterable[str]) -> dict[str, str]:
+def _reach_in_words(policy: AccessPolicy, groups: Iterable[str]) -> dict[str, list[str]]:
     if not policy.is_restricted:
-        return dict.fromkeys(groups, "everything")
-    return {
-        group: shorten(described(policy.may_reach(group)), MAX_REACH_CHARACTERS, placeholder=" …")
-        for group in groups
-    }
+        return {group: ["everything"] for group in groups}
+    return {group: _first_lines(described_lines(policy.may_reach(group))) for group in groups}
+
+
+def _first_lines(lines: list[str]) -> list[str]:
+    shown = [shorten(it, MAX_REACH_CHARACTERS, placeholder=" …") for it in lines[:MAX_REACH_LINES]]
+    if len(lines) > len(shown):
+        shown.append(f"and {len(lines) - len(shown)} more")
+    return shown
 
 
 def _unplanned_problems(verdict: Verdict, drained: Container[str]) -> tuple[str, ...]:

@@ -41,6 +41,11 @@ def public_verdict(leader: Node, without_service: str = "") -> Verdict:
     return verdict_of(replace(status, services=services), recorded=recorded.conditions)
 
 
+def is_demo(node: Node, portal: PortalConfig, service: str) -> bool:
+    """The demo runs without root, so its tunnel is always stopped. That is no fault."""
+    return portal.is_in_development and service in node.member_health.placement.stopped
+
+
 class MachineActions:
     def __init__(self, gate: Gate) -> None:
         self._gate = gate
@@ -56,15 +61,14 @@ class MachineActions:
             portal, service = self._gate.grants.portal()
             obstacles = node.takeover.obstacles()
             events = node.machine.history_after(0)
-            # The demo runs without root, so its tunnel is always stopped. That would hide the rest.
-            is_demo = portal.is_in_development and service in node.member_health.placement.stopped
-            verdict = public_verdict(node, without_service=service if is_demo else "")
+            demo = is_demo(node, portal, service)
+            verdict = public_verdict(node, without_service=service if demo else "")
             conditions = [*map(_reworded_condition, verdict.conditions)]
             return api.Machines(
                 machines=[self._machine(it, obstacles.get(it.id), portal) for it in members],
                 allows_maintenance=portal.maintenance,
                 service_tolerance=node.takeover.tolerance(),
-                is_up=is_demo or self._gate.hubs.tunnel(service).is_up,
+                is_up=demo or self._gate.hubs.tunnel(service).is_up,
                 are_clients_affected=verdict.affected == "clients",
                 summary=verdict.summary,
                 conditions=[each for each in conditions if each.level != "ignored"],
@@ -73,7 +77,7 @@ class MachineActions:
                 do_alerts_fail=any(each.code in ALERT_FAULTS for each in conditions),
                 last_backup=node.backups.last(),
                 are_backups_watched=node.backups.max_age_ms() is not None,
-                is_demo=is_demo,
+                is_demo=demo,
             )
 
     def _machine(self, member: Member, obstacle: Cause | None, portal: PortalConfig) -> api.Machine:

@@ -387,7 +387,8 @@ class PeerAdmin:
             changed = (key in directory.registry.disabled) != (key in after.registry.disabled)
             if changed:
                 what: Literal["disabled", "enabled"] = "disabled" if is_disabled else "enabled"
-                await self._hubs.record(PeerSwitched(directory.service, peer.name, what))
+                event = PeerSwitched(directory.service, peer.name, what, peer.person or "")
+                await self._hubs.record(event)
             found = await self._hubs.in_thread(lambda: after.find(key))
             view = self._hubs.view(tunnel, found or peer)
             warnings = lost_upstreams(directory.dns, peer, found or peer) or UNSET
@@ -452,13 +453,14 @@ class PeerAdmin:
         old: KnownPeer | None,
         new: KnownPeer,
     ) -> Happening:
+        person = new.person or ""
         if isinstance(command, RotateTunnelKey):
-            return PeerRotated(command.service, new.name)
+            return PeerRotated(command.service, new.name, person)
         if old and old.name != new.name:
-            return PeerRenamed(command.service, new.name, old.name)
+            return PeerRenamed(command.service, new.name, old.name, person)
         settings = self._new_settings(old, new) if old else ()
         networks = command.allowed_ips or new.allowed_ips
-        return PeerChanged(command.service, new.name, what, networks, settings)
+        return PeerChanged(command.service, new.name, what, networks, settings, person)
 
     def _new_settings(self, old: KnownPeer, new: KnownPeer) -> tuple[str, ...]:
         unheard = Traffic(name="", public_key="")

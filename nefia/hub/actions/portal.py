@@ -16,7 +16,7 @@ from nefia.config.schema.portal import UNMATCHED, OpenIdConfig, PortalConfig
 from nefia.config.tunnel.peer_names import as_stored
 from nefia.hub.actions import name_servers
 from nefia.hub.actions.gate import INVITATIONS, Gate, act_as
-from nefia.hub.actions.grants import device_name, hash_of, is_admin, new_secret
+from nefia.hub.actions.grants import device_name, hash_of, is_admin, new_secret, other_names
 from nefia.hub.actions.lifetimes import with_lifetime
 from nefia.hub.actions.provider import name_of
 from nefia.hub.actions.rechecks import Rechecks
@@ -84,7 +84,8 @@ class PortalActions:
         async with self._gate.visit(request, *INVITATIONS) as visit:
             if visit.grant.replaces:
                 return await visit.replace_file(request.public_key, request.retry_secret)
-            asked = with_lifetime(_invited(visit.grant, request.public_key), visit)
+            name = await _name_for_invited(visit)
+            asked = with_lifetime(_invited(visit.grant, name, request.public_key), visit)
             return await visit.add(asked, request.retry_secret)
 
     # Signing in and out.
@@ -251,10 +252,26 @@ class PortalActions:
             return visit.changed(await changer.remove(asked))
 
 
-def _invited(grant: Grant, public_key: str) -> tunnels.TunnelAdd:
+async def _name_for_invited(visit: Visit) -> str:
+    """Return the invitation's name, or a free one if a device has got that name since.
+
+    The holder of the link could do nothing about a refusal.
+    """
+    link = visit.grant
+    tunnels = visit.rules.tunnels
+    if link.kind is GrantKind.USED_INVITATION:
+        return device_name(link, tunnels)
+    opened = tunnels.grants.invitations(link.service, visit.hubs.now())
+    promised = {each.name for each in opened} - {link.name}
+    names = link.name, *other_names(link.name, tunnels.person(link.holder))
+    free = (it for it in names if it not in promised and not visit.directory.has_name(it))
+    return await visit.hubs.in_thread(lambda: next(free, link.name))
+
+
+def _invited(grant: Grant, name: str, public_key: str) -> tunnels.TunnelAdd:
     """Return the request that adds the invited peer."""
     return tunnels.TunnelAdd(
-        name=grant.name,
+        name=name,
         public_key=public_key,
         expires=Duration(f"{grant.lifetime_ms}ms") if grant.lifetime_ms else None,
         owner=grant.owner,

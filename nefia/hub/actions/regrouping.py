@@ -28,6 +28,7 @@ from nefia.hub.actions.name_servers import survey_of
 from nefia.hub.hubs import Hubs
 from nefia.hub.peers.known_peer import KnownPeer, person_name
 from nefia.hub.peers.peer_directory import PeerDirectory
+from nefia.hub.people.listing import Roster
 from nefia.state.records import AccessPolicy, Identity, flatten
 from nefia.state.tunnels import rule
 from nefia.state.tunnels.peers import Tunnels
@@ -180,12 +181,16 @@ async def _effects_in(hubs: Hubs, service: str, moves: list[Move]) -> list[_Labe
     policy = hubs.node.machine.tunnels.access.policy_of(service)
     if not policy.is_restricted:
         return []
-    gainers: defaultdict[tuple[str | None, str], list[Gainer]] = defaultdict(list)
-    for each in moves:
-        person = each.holder.id if each.holder else ""
-        gainers[each.old_group, each.group].append(Gainer(each.label, person))
 
-    def work(terrain: Terrain, why_incomplete: str | None = None) -> list[_Labelled]:
+    def work(
+        terrain: Terrain, roster: Roster | None = None, why_incomplete: str | None = None
+    ) -> list[_Labelled]:
+        gainers: defaultdict[tuple[str | None, str], list[Gainer]] = defaultdict(list)
+        for move in moves:
+            person = move.holder.id if move.holder else ""
+            mark = roster.mark_of(person) if roster and person else ""
+            label = f"{move.label} ({mark})" if mark else move.label
+            gainers[move.old_group, move.group].append(Gainer(label, person))
         found = []
         for groups, whom in gainers.items():
             labels = listed([each.label for each in whom])
@@ -202,7 +207,8 @@ async def _effects_in(hubs: Hubs, service: str, moves: list[Move]) -> list[_Labe
         return work(only_networks)  # Of a newcomer, only guarded gains are listed.
     try:
         survey = await survey_of(hubs, service)
-        return await hubs.in_thread(lambda: work(survey.terrain))
+        roster = Roster.of(hubs)
+        return await hubs.in_thread(lambda: work(survey.terrain, roster))
     except (InvalidArgument, NotFound, Overloaded, ServiceFailed) as error:
         return work(only_networks, why_incomplete=error.message)
 

@@ -190,6 +190,7 @@ class Visit:
             person_name=person_name(profile, self.rules.tunnels.people.records) or None,
             needs_file=is_ended_key(peer.public_key),
             reaches_nothing=access is not None and not access.rules_of(shown.group or ""),
+            is_disabled=peer.public_key in self.rules.tunnels.disabled.records,
             person_state=self._person_state(profile.identity),
         )
 

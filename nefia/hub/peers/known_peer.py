@@ -4,6 +4,8 @@ A peer is either a `[Peer]` section in the hub's WireGuard file, or a record in 
 state. `KnownPeer` gives both one form, for lists, searches and answers.
 """
 
+from collections.abc import Iterable
+from ipaddress import ip_address, ip_network
 from typing import Any
 
 from attrs import field, frozen
@@ -16,12 +18,15 @@ from nefia.base.text import format_instant
 from nefia.config.tunnel.client_file import Settings
 from nefia.config.tunnel.peer_names import composed
 from nefia.config.tunnel.wg_quick import WireguardPeer
+from nefia.hub.peers.lost_keys import is_lost_key
 from nefia.hub.search import Search
 from nefia.state.records import ClientSettings, Identity, PeerProfile, PeerState, TunnelPeer
 from nefia.state.tunnels.rule import PersonRecords, Terms
 
 FILE = "file"
 CLUSTER = "cluster"
+LOST_WORD = "lost"
+"""A search finds the devices that were reported lost by this word."""
 
 # Upper bounds on the size in JSON of a peer, a network and a character of a plain setting.
 PEER_BYTES = 1056
@@ -50,6 +55,8 @@ class KnownPeer:
     client: ClientSettings = field(factory=ClientSettings)
     identity: Identity | None = None
     person_name: str = ""
+    other_person_names: tuple[str, ...] = ()
+    """The person's subject, such as their account or their address, and their former names."""
 
     @classmethod
     def of_file(cls, peer: WireguardPeer) -> KnownPeer:
@@ -80,6 +87,7 @@ class KnownPeer:
             client=profile.client,
             identity=profile.identity,
             person_name=person_name(profile, people),
+            other_person_names=_other_names(profile.identity, people),
             **settings,
         )
 
@@ -157,12 +165,24 @@ class KnownPeer:
             return False
         if filters.expires_within and not 0 < self.expires_ms - now <= filters.expires_within.ms:
             return False
-        return filters.search == self.public_key or search.finds(self.searched)
+        if filters.search == self.public_key:
+            return True
+        return search.finds((*self.searched, *self.routed_among(search.addresses)))
+
+    def routed_among(self, addresses: Iterable[str]) -> list[str]:
+        """Return those of these addresses that lie in the peer's networks."""
+        return [
+            address
+            for address in addresses
+            if any(ip_address(address) in ip_network(each) for each in self.allowed_ips)
+        ]
 
     @property
     def searched(self) -> tuple[str, ...]:
         """The texts in which a search looks."""
-        return composed(self.name), self.person_name, self.owner, self.group, *self.allowed_ips
+        names = composed(self.name), self.person_name, *self.other_person_names, self.owner
+        loss = LOST_WORD if is_lost_key(self.public_key) else ""
+        return *names, self.group, loss, *self.allowed_ips
 
     @property
     def cursor(self) -> str:
@@ -186,6 +206,13 @@ def person_name(profile: PeerProfile, people: PersonRecords) -> str:
     if person and person.name:
         return person.name
     return who.subject if who.is_local else profile.owner or who.subject
+
+
+def _other_names(who: Identity | None, people: PersonRecords) -> tuple[str, ...]:
+    if who is None:
+        return ()
+    person = people.get((who.issuer, who.subject))
+    return who.subject, *(person.former_names if person else ())
 
 
 def _joined(networks: tuple[str, ...]) -> str:

@@ -20,7 +20,7 @@ from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.lost_keys import is_placeholder
 from nefia.hub.search import Search, folded
 from nefia.state.tables import page_of
-from nefia.state.tunnels.validation import span_of
+from nefia.state.tunnels.validation import is_host, span_of
 
 LEFT_OUT = "left_out"
 """Shown as the state of an active peer that the hub cannot serve."""
@@ -112,13 +112,17 @@ class PeerSearch:
     ) -> Iterable[int]:
         """Return the positions from `start` on at which a peer may pass, in order."""
         keys: Collection[str] | None = None
-        word = Search.of(filters.search).longest_word or folded(filters.owner or filters.group)
+        search = Search.of(filters.search)
+        word = search.longest_word or folded(filters.owner or filters.group)
         if filters.search and filters.search in self._positions:
             keys = [filters.search]
         elif connected and (not word or len(hub.connected) < self._text.count(word)):
             keys = hub.connected
         if keys is not None:
             return sorted([at for key in keys if (at := self._positions.get(key, -1)) >= start])
+        if word in search.addresses:  # A router's words need not have it.
+            routers = (at for at in self._routers if at >= start)
+            return sorted({*self._containing(word, start), *routers})
         return self._containing(word, start) if word else range(start, len(self.peers))
 
     def _containing(self, word: str, start: int) -> Iterator[int]:
@@ -129,6 +133,10 @@ class PeerSearch:
     @cached_property
     def _positions(self) -> dict[str, int]:
         return {peer.public_key: at for at, peer in enumerate(self.peers)}
+
+    @cached_property
+    def _routers(self) -> list[int]:
+        return [at for at, it in enumerate(self.peers) if not all(map(is_host, it.allowed_ips))]
 
     @cached_property
     def _words(self) -> list[str]:

@@ -15,6 +15,7 @@ from typing import TypeAlias
 from attrs import frozen
 from msgspec.structs import replace
 
+from nefia.hub.search import folded
 from nefia.state.records import Grant, GrantKind, Identity, PeerProfile, Person, TunnelPeer
 from nefia.state.tunnels import rule
 from nefia.state.tunnels.peers import Tunnels
@@ -108,6 +109,11 @@ class PeopleIndex:
             for name in person.all_names:
                 groups[name].append(person)
         return dict(groups)
+
+    @cached_property
+    def name_counts(self) -> Counter[str]:
+        """How many people have each name, whatever its case and its accents."""
+        return Counter(folded(person.name) for person in self.everybody)
 
     @cached_property
     def by_subject(self) -> dict[str, list[Person]]:

@@ -161,6 +161,7 @@ class Planner:
             after=before,
             handover=self.handover(asked, peer, person) if changes else None,
             public_key=peer.public_key,
+            former_person_id=peer.person,
         )
 
     @cached_property

@@ -36,7 +36,7 @@ def events_of(
                 yield from _of_assignment(step, before, after)
             case AddGrant(grant) if grant.hash not in before.grants.table.records:
                 who = grant.invitee
-                yield InvitationChanged(grant.service, grant.name, "made")
+                yield InvitationChanged(grant.service, grant.name, "made", who.id if who else "")
         if who and who not in described:
             described.add(who)
             yield from events_of_guest(who, before, after, wall_offset_ms)

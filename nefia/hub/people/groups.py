@@ -99,7 +99,7 @@ class Groups:
         return api.GroupSummary(
             name=group,
             people=len(people),
-            person_names=tuple([each.name for each in people[:MAX_NAMED_MEMBERS]]),
+            person_names={each.id: each.name for each in people[:MAX_NAMED_MEMBERS]},
             devices=len(self._devices.get(group, ())),
             may_reach=policy.may_reach(group) if policy.is_restricted else None,
             guarded=tuple(dict.fromkeys(each.place for each in outcome.guarded)),

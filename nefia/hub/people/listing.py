@@ -16,7 +16,7 @@ from nefia.hub.peers.lost_keys import is_placeholder
 from nefia.hub.peers.people_index import PeopleIndex, cursor_of
 from nefia.hub.people import namesakes
 from nefia.hub.people.namesakes import KnownPeople
-from nefia.hub.search import Search
+from nefia.hub.search import Search, folded
 from nefia.state.records import Identity, PeerProfile, PeerState, Person, TunnelPeer
 from nefia.state.tunnels import rule
 
@@ -95,6 +95,16 @@ class Roster:
         return next(
             (it for it in self.index.by_subject.get(who.subject, ()) if it.identity == who), None
         )
+
+    def mark_of(self, person_id: str) -> str:
+        """Return the address or else the id of a person who has a namesake, and otherwise ""."""
+        for person in self.index.by_id.get(person_id, ()):
+            if self.index.name_counts[folded(person.name)] > 1:
+                has_address = person.identity.is_local and namesakes.is_address(person.subject)
+                return (
+                    person.subject if has_address and person.subject != person.name else person.id
+                )
+        return ""
 
     def known_people(self, but: Container[Identity | None]) -> KnownPeople:
         return KnownPeople((it for it in self.everybody if it.identity not in but), self.now)
