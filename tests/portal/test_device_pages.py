@@ -317,7 +317,8 @@ async def test_staff_manage_their_own_devices_up_to_their_limit(web):
     phone = await staff.follow(home, "phone")
     assert [each.text for each in phone.all("button")] == ["Sign out"]
     assert (await other.open("/")).rows == []
-    assert (await other.open(phone.url)).status == 404
+    assert "You have no devices yet" in (await other.open(phone.url)).text
+    assert (await other.open(phone.url.partition("&key=")[0])).status == 404
     for path in ("/add", "/invitations", "/invitations/new", "/sign-ins"):
         assert (await staff.open(path)).status == 403
     home = await staff.press(await staff.follow(home, "Remove phone"), "Remove device")

@@ -131,7 +131,7 @@ def test_a_single_column_needs_no_header():
         ("a@b.test; c@b.test", "Line 1 has several columns"),
         ("Name,Group\nRoe, Zoe,sales", "Line 2 has more cells"),
         ("Email\tMail\na@b\tc@d", "Line 1 has two headings"),
-        ("a@b.test\n\nA@b.test", "Line 3 gives the same device name as line 1"),
+        ("a@b.test\n\nA@b.test", "Line 3 has a@b.test, as line 1 has"),
         ("Email\n#N/A", "“#N/A”"),
         ("Name\tGroup\nZoe\tField sales", "“Field sales”"),
         ("Name\tGroup\n\tsales", "Line 2 has neither"),

@@ -174,7 +174,7 @@ async def test_a_team_is_dissolved(web, admin):
     groups = await admin.open("/groups")
     assert groups.rows == ["finance", "staff", "Without a group"]
     assert (
-        "1 personLea 1 device payroll (443/tcp), office except payroll Guarded: payroll"
+        "1 personLea 1 device payroll (443/tcp) office except payroll Guarded: payroll"
         in groups.text
     )
     staff = await admin.follow(groups, "staff")

@@ -4,6 +4,7 @@ import csv
 
 import pytest
 
+from nefia.state.records import Identity
 from tests.hub.actions.office import restrict, split_person, states
 from tests.hub.actions.restoring import access
 from tests.portal.visits import (
@@ -18,6 +19,10 @@ from tests.portal.visits import (
 from tests.portal.web import *  # noqa: F403
 
 pytestmark = pytest.mark.slow
+
+
+def of_guest(subject):
+    return f"person={Identity.local(subject).id}"
 
 
 async def test_a_contractors_two_devices_share_one_person_a_group_and_a_last_day(web):
@@ -43,7 +48,7 @@ async def test_a_refused_invitation_changes_nobody(web):
     before = await office.ask("person_list")
     for search, typed, text in (
         ("new=Tom", {"name": "laptop"}, "A device has this name"),
-        ("person=Gina", {"name": "laptop", "group": "office"}, "A device has this name"),
+        (of_guest("Gina"), {"name": "laptop", "group": "office"}, "A device has this name"),
         ("new=Gina", {"name": "pad", "group": "office"}, "is known already as Gina"),
         ("new=GINA", {"name": "pad"}, "is known already as Gina"),
     ):
@@ -55,9 +60,9 @@ async def test_a_refused_invitation_changes_nobody(web):
 async def test_an_invitation_names_the_devices_that_its_changes_affect(web):
     admin = await web.admin()
     await use(web, await invite(admin, "new=Gina", name="laptop", group="contractors"))
-    assert "has already: laptop." in (await admin.open("/invitations/new?person=Gina")).text
-    assert "also binds" not in (await invite(admin, "person=Gina", name="pad")).text
-    assert "also binds laptop" in (await invite(admin, "person=Gina", name="pad", group="")).text
+    assert "has already: laptop." in (await admin.open(f"/invitations/new?{of_guest('Gina')}")).text
+    assert "also binds" not in (await invite(admin, of_guest("Gina"), name="pad")).text
+    assert "also binds laptop" in (await invite(admin, of_guest("Gina"), name="pad", group="")).text
 
 
 async def test_a_list_makes_no_unrestricted_twin_of_a_contractor(web):
@@ -75,8 +80,8 @@ async def test_the_group_of_an_earlier_device_is_proposed_for_the_person(web):
     admin, office = await web.admin(), web.office
     await restrict(office)
     await (await office.invite_as_0_10("gina", owner="", group="contractors")).use()
-    assert "person's group" in (await invite(admin, "person=gina", name="pad", group="")).text
-    await use(web, await invite(admin, "person=gina", name="pad"))
+    assert "person's group" in (await invite(admin, of_guest("gina"), name="pad", group="")).text
+    await use(web, await invite(admin, of_guest("gina"), name="pad"))
     assert (await office.peer("pad"))["group"] == "contractors"
 
 
@@ -84,7 +89,7 @@ async def test_a_guests_second_device_needs_an_end_too(web):
     admin, office = await web.admin(), web.office
     await (await office.invite("vic", expires="5h")).use()
 
-    refused = await invite(admin, "person=vic", name="phone")
+    refused = await invite(admin, of_guest("vic"), name="phone")
     assert "each have a last day" in refused.text
     assert not refused.all(id="link")
 
@@ -112,7 +117,7 @@ async def test_ending_access_is_no_success_while_a_labelled_device_works(web):
 async def test_an_administrator_invites_a_device_of_their_own_but_lifts_no_limit(web):
     admin = await web.admin()
     await web.office.ask("person_set", who="desk", group="office")
-    form = await admin.open("/invitations/new?person=desk")
+    form = await admin.open(f"/invitations/new?{of_guest('desk')}")
     assert not form.all(name="group")
     fields = form.named("button", "Create link")[0].form.fields | {"name": "pad"}
     assert (await admin.post(form.url, fields | {"old_group": "office"})).status == 403
@@ -214,7 +219,7 @@ async def test_all_outdated_files_are_replaced_through_links(web):
     for row in csv.DictReader(file.splitlines()):
         assert row["Person"] == "x;'=2+2"
         assert "10.1.0.53" in (await use(web, row["Link"])).file
-    assert (await admin.open(form.url)).rows == ["off", "router"]
+    assert (await admin.open(form.url)).rows == ["off x;=2+2", "router"]
 
 
 async def test_staff_see_none_of_these_pages(web):

@@ -78,7 +78,8 @@ async def test_an_earlier_row_is_a_namesake_of_an_invited_guest(web):
     admin = await web.admin()
     assert await invite_list(admin, "Name,Email\nTom,")
     preview = await preview_of_list(admin, "Name,Email\nTom,tom@example.com\nTom,")
-    assert (await person(web, "Tom"))["id"] in preview.one(id="refused").text
+    assert (await person(web, "Tom"))["id"] in preview.rows[1]
+    assert links_in(await admin.press(preview, "Create links")) == []
 
 
 @pytest.mark.release

@@ -226,8 +226,8 @@ def described(rules: Sequence[Rule]) -> str:
 
     After an exception, a comma would read as if the next target were excepted too.
     """
-    has_exception = any(rule.excluded for rule in rules)
-    return ("; " if has_exception else ", ").join(described_lines(rules))
+    lines = described_lines(rules)
+    return ("; " if any(" except " in each for each in lines[:-1]) else ", ").join(lines)
 
 
 def described_lines(rules: Sequence[Rule]) -> list[str]:

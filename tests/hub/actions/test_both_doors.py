@@ -36,7 +36,7 @@ def test_the_portal_has_only_the_listed_fields_with_the_operators_defaults(actio
     """Twins share base classes, so a field that is added for operators could widen the portal."""
     twin, listed = TWINS[action]
     own = fields_of(action)
-    assert own.keys() - {"secret", "new_secret"} == {*listed.split()}
+    assert own.keys() - {"secret", "new_secret", "id"} == {*listed.split()}
     for name in listed.split():
         assert own[name] == fields_of(twin)[name]
 

@@ -221,6 +221,7 @@ async def test_may_reach_has_the_policys_names(office):
     await with_laptop(office)
     rules = [Rule(**each) for each in (await office.tunnel("show", name="laptop"))["may_reach"]]
     assert described(rules) == "payroll (443/tcp), office except payroll"
+    assert described(rules[::-1]) == "office except payroll; payroll (443/tcp)"
 
 
 async def test_an_outdated_file_can_be_kept_from_moving_a_guarded_name(office):

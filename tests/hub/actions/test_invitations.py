@@ -143,10 +143,7 @@ async def test_a_use_that_cannot_succeed_leaves_the_link_open(office):
         await anna.use()
     office.files["wg1"] = readable
     await office.tunnel("add", name="anna", public_key=new_key())
-    with refused("name_taken"):
-        await anna.use()
-    await office.tunnel("remove", name="anna")
-    await anna.use()
+    assert (await anna.use())["name"] == "anna-2"
 
 
 async def test_a_link_ends_when_it_expires_or_is_replaced_or_revoked(office):

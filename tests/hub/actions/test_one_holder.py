@@ -513,7 +513,7 @@ async def test_a_former_name_never_means_the_namesake(office, way, fate):
         await assign(office, "Tom", keep_key=True)
     with refused("namesakes"):
         await office.ask("person_merge", who="Ivy", into="Tom")
-    with refused("known_person"):
+    with refused("alike" if way is merged and not fate else "known_person"):
         await ada("invite_person", name="phone", new_person="Tom")
 
     assert office.tunnels.digest() == before
