@@ -43,7 +43,7 @@ def test_a_hub_with_ipv6_goes_to_the_standby_that_has_it(site):
 
     without_ipv6.host.run("sysctl", "-qw", f"{sysctl}=1")
     await_unfit(site, without_ipv6, sysctl)
-    assert old.problems()
+    assert without_ipv6.problems()
     with faults.kill(old):
         assert site.serving(but=old) is with_ipv6
 
