@@ -43,6 +43,18 @@ class PersistentMap[K: Hashable, V](Mapping[K, V]):
         del bucket[key]
         return self._with_bucket(number, bucket)
 
+    def differing_keys(self, other: PersistentMap[K, V]) -> Iterator[K]:
+        """Yield the keys whose values are not the same objects in both maps, or that one lacks.
+
+        It skips the dicts that the two share, so it is quick if one was made from the other.
+        """
+        for own, others in zip(self._buckets, other._buckets, strict=True):
+            if own is not others:
+                yield from own.keys() ^ others.keys()
+                yield from (
+                    key for key in own.keys() & others.keys() if own[key] is not others[key]
+                )
+
     def _with_bucket(self, number: int, bucket: dict[K, V]) -> Self:
         changed = object.__new__(type(self))
         changed._buckets = self._buckets.copy()

@@ -56,7 +56,7 @@ async def remember(store: FakeStore, peers: list[PeerStatus]) -> None:
 
 
 def test_a_dump_is_read_without_its_secrets() -> None:
-    peers = parse_dump(DUMP.replace(f"{B}\t(none)", f"{B}\tsecret="))
+    peers = [*parse_dump(DUMP.replace(f"{B}\t(none)", f"{B}\tsecret=")).values()]
     assert [msgspec.to_builtins(peer.traffic("a")) for peer in peers] == [
         {
             "name": "a",
@@ -88,7 +88,7 @@ def test_a_dump_is_read_without_its_secrets() -> None:
 
 
 def test_no_interface_has_no_peers() -> None:
-    assert parse_dump("") == ()
+    assert parse_dump("") == {}
 
 
 @pytest.mark.skipif(shutil.which("wg") is None, reason="needs wg")

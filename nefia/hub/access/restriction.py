@@ -32,9 +32,7 @@ class Restriction:
         peers: Mapping[str, WireguardPeer],
         group_by_key: Mapping[str, str],
     ) -> Restriction:
-        groups = {}
-        for key, peer in peers.items():
-            groups.update(dict.fromkeys(peer.networks, group_by_key.get(key, "")))
+        groups = {ip: group_by_key.get(key, "") for key, it in peers.items() for ip in it.networks}
         targets = {named_group(rule.to) for rule in access.rules}
         used = {*groups.values(), named_group(access.default)}
         return cls(access, groups, frozenset(used - access.groups - targets - {""}))

@@ -85,26 +85,30 @@ class PeerStatus:
         )
 
 
-def parse_dump(text: str) -> tuple[PeerStatus, ...]:
-    """Parse the peers of `wg show INTERFACE dump`, whose first line describes the interface.
+def parse_dump(text: str, known: Mapping[str, PeerStatus] = frozendict()) -> dict[str, PeerStatus]:
+    """Parse the peers of `wg show INTERFACE dump`, and return them by their lines.
 
-    Lines in another format, which a later wg may write, are skipped.
+    `known` is an earlier result, since most lines stay the same. The first line describes the
+    interface. Lines in another format, which a later wg may write, are skipped.
     """
-    lines = (line.split("\t") for line in text.splitlines()[1:])
-    return tuple(
-        PeerStatus(
-            public_key=public_key,
-            endpoint="" if endpoint == _NONE else endpoint,
-            latest_handshake=int(handshake),
-            received_bytes=int(received),
-            sent_bytes=int(sent),
-            networks=frozenset(() if networks == _NONE else networks.split(",")),
-            preshared_key="" if secret == _NONE else secret,
-            keepalive="" if keepalive == "off" else keepalive,
-        )
-        for public_key, secret, endpoint, networks, handshake, received, sent, keepalive in (
-            line for line in lines if len(line) == _PEER_FIELDS
-        )
+    parsed = ((line, known.get(line) or _peer_in(line)) for line in text.splitlines()[1:])
+    return {line: peer for line, peer in parsed if peer}
+
+
+def _peer_in(line: str) -> PeerStatus | None:
+    fields = line.split("\t")
+    if len(fields) != _PEER_FIELDS:
+        return None
+    public_key, secret, endpoint, networks, handshake, received, sent, keepalive = fields
+    return PeerStatus(
+        public_key=public_key,
+        endpoint="" if endpoint == _NONE else endpoint,
+        latest_handshake=int(handshake),
+        received_bytes=int(received),
+        sent_bytes=int(sent),
+        networks=frozenset(() if networks == _NONE else networks.split(",")),
+        preshared_key="" if secret == _NONE else secret,
+        keepalive="" if keepalive == "off" else keepalive,
     )
 
 
@@ -137,6 +141,8 @@ class Device:
         """The listen port that the link had when its peers were last read."""
         self._configured: Mapping[str, WireguardPeer] = {}
         """What wg was last told, by public key."""
+        self._parsed: Mapping[str, PeerStatus] = {}
+        """The last result of `parse_dump`."""
         self._staged: set[str] = set()
         """Peers with an endpoint whose keepalive is off. The next `set_peers` calls them."""
         self._awaiting_endpoint: set[str] = set()
@@ -168,7 +174,8 @@ class Device:
         text = await self._show("dump")
         port = "".join(text.split("\t", 3)[2:3])
         self.port = int(port) if port.isdecimal() else None
-        return await _in_thread(lambda: {peer.public_key: peer for peer in parse_dump(text)})
+        self._parsed = await _in_thread(partial(parse_dump, text, self._parsed))
+        return {peer.public_key: peer for peer in self._parsed.values()}
 
     async def handshakes(self) -> dict[str, bool]:
         """Return whether each peer has had a handshake, by public key.

@@ -1,7 +1,7 @@
 """The routes into a tunnel: added as wg-quick adds them, and put back when they disappear."""
 
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -54,19 +54,26 @@ class _Place(NamedTuple):
 
 
 def routed_networks(hub: TunnelFile, peers: Iterable[WireguardPeer]) -> set[str]:
-    """Return the networks that wg-quick would route into the interface.
+    """Return the networks that wg-quick would route into the interface."""
+    return {*filter(route_test(hub), (network for peer in peers for network in peer.networks))}
+
+
+def route_test(hub: TunnelFile) -> Callable[[str], bool]:
+    """Return the function that tells whether wg-quick would add a route for a peer's network.
 
     With `Table = auto`, default routes are left out: wg-quick would set up policy routing for
-    those.
+    those. So are the networks within the tunnel's own.
     """
-    if hub.table == "off":
-        return set()
-    networks = {network for peer in peers for network in peer.networks}
-    if hub.table != "auto":
-        return networks
-    for first, last in map(span_of, map(network_text, hub.addresses)):
-        networks = {it for it in networks if span_of(it)[0] < first or span_of(it)[1] > last}
-    return networks - {"0.0.0.0/0", "::/0"}
+    own_networks = [span_of(network_text(each)) for each in hub.addresses]
+
+    def gets_route(network: str) -> bool:
+        if hub.table != "auto":
+            return hub.table != "off"
+        start, end = span_of(network)
+        is_own = any(first <= start and end <= last for first, last in own_networks)
+        return not is_own and network not in ("0.0.0.0/0", "::/0")
+
+    return gets_route
 
 
 class Routes:

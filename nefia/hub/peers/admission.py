@@ -1,13 +1,24 @@
 """Decides which peers a hub admits: those of its file, overridden by the replicated state."""
 
-from collections.abc import Collection, Container, Iterable, Iterator, Mapping
-from functools import cached_property, lru_cache
+from collections.abc import (
+    Callable,
+    Collection,
+    Container,
+    Hashable,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
+from functools import cached_property, lru_cache, partial
 from ipaddress import ip_interface
+from typing import NamedTuple
 
 from attrs import evolve, field, frozen
 from msgspec import UNSET, UnsetType
 
 from nefia.api.hub.access import Rule
+from nefia.api.hub.people import LOST
 from nefia.api.remarks.access import NothingBehindGateway
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, network_text
 from nefia.hub.access import closed_gateway
@@ -15,10 +26,12 @@ from nefia.hub.access.named_networks import named_networks
 from nefia.hub.access.restriction import Restriction
 from nefia.hub.access.spans import Spans
 from nefia.hub.link.hook_overrides import HookOverrides
-from nefia.hub.link.routes import routed_networks
+from nefia.hub.link.routes import route_test, routed_networks
 from nefia.hub.peers.review import Review
+from nefia.state.persistent_map import PersistentMap
 from nefia.state.records import (
     AccessPolicy,
+    Identity,
     PeerProfile,
     PeerState,
     TunnelAccess,
@@ -88,6 +101,22 @@ class PeerRegistry:
             keys.update(p.public_key for p in self.profiles.values() if p.identity in out)
         return frozenset(keys)
 
+    def changed_keys(self, service: str, earlier: PeerRegistry) -> set[str]:
+        """Return the public keys of a tunnel whose record, profile, person or terms may differ."""
+        places = {
+            *_differing(self.peers, earlier.peers),
+            *_differing(self.profiles, earlier.profiles),
+        }
+        people = {*_differing(self.people, earlier.people)}
+        if self.time_ms != earlier.time_ms:
+            since, until = sorted((earlier.time_ms, self.time_ms))  # A restore may go back in time.
+            places.update(at for at, it in self.peers.items() if since < it.expires_ms <= until)
+            people.update(who for who, it in self.people.items() if since < it.expires_ms <= until)
+        if identities := {Identity(*who) for who in people}:
+            places.update(at for at, it in self.profiles.items() if it.identity in identities)
+        keys = {key for tunnel, key in places if tunnel == service}
+        return keys | (self.barred ^ earlier.barred) | ({*self.disabled} ^ {*earlier.disabled})
+
     def may_reach(self, service: str, group: str) -> tuple[Rule, ...] | UnsetType:
         """Return the rules for a peer of this group, or UNSET if the tunnel is not restricted."""
         return self.access[service].may_reach(group) if service in self.access else UNSET
@@ -111,6 +140,66 @@ class PeerRegistry:
         return removed | {
             p.public_key: p for p in peers if p.service == service and not p.is_undone
         }
+
+
+def _differing[K: Hashable, V](one: Mapping[K, V], other: Mapping[K, V]) -> Iterable[K]:
+    if isinstance(one, PersistentMap) and isinstance(other, PersistentMap):
+        return one.differing_keys(other)
+    return [key for key in {*one, *other} if one.get(key) is not other.get(key)]
+
+
+class PerRecord[T]:
+    """Remembers what was worked out for each record of a tunnel, so that a change costs little.
+
+    Several threads may use it at once, since each call replaces all that is remembered in one step.
+    """
+
+    def __init__(self) -> None:
+        self._last: tuple[PeerRegistry, object, Mapping[str, tuple[TunnelPeer, T]]] | None = None
+
+    def results(
+        self,
+        service: str,
+        registry: PeerRegistry,
+        records: Mapping[str, TunnelPeer],
+        work: Callable[[TunnelPeer], T],
+        basis: object = None,
+    ) -> dict[str, T]:
+        """Return `work` of each record, by public key.
+
+        `basis` has all that `work` depends on, besides what `PeerRegistry.changed_keys` compares.
+        """
+        known: dict[str, tuple[TunnelPeer, T]] = {}
+        if (last := self._last) and last[1] == basis:
+            earlier, _, remembered = last
+            known = dict(remembered)
+            for key in registry.changed_keys(service, earlier):
+                known.pop(key, None)
+        found = {}
+        for key, record in records.items():
+            pair = known.get(key)
+            # Another tunnel's record of a removed key can apply too, and may have been replaced.
+            is_known = pair is not None and pair[0] is record and record.service == service
+            found[key] = pair if pair and is_known else (record, work(record))
+        self._last = registry, basis, found
+        return {key: result for key, (_, result) in found.items()}
+
+
+class Decision(NamedTuple):
+    """What follows from one record, whatever the other peers are."""
+
+    record: TunnelPeer
+    profile: PeerProfile | None
+    terms: rule.Terms
+    is_valid: bool
+    """The record itself is neither removed nor expired."""
+    is_active: bool
+    """It is valid, and neither its key nor its person is barred."""
+    peer: WireguardPeer | None = None
+    """What wg gets, if the record is active and can be served."""
+    problem: str = ""
+    """A clause for the status, if it is active and cannot be served."""
+    routes: tuple[str, ...] = ()
 
 
 @frozen
@@ -147,17 +236,24 @@ def admit(
     registry: PeerRegistry,
     addresses: Mapping[str, str],
     hooks: HookOverrides,
+    earlier: PerRecord[Decision] | None = None,
 ) -> Admission:
     """Decide which peers the hub serves. A faulty peer is left out, and the others are served.
 
     Call it in a thread, since there may be thousands. `addresses` has the `named_endpoints` that
-    are resolved so far.
+    are resolved so far. With `earlier`, only the records that have changed since the last call are
+    decided again.
     """
     in_file = {peer.public_key: peer for peer in hub.peers}
     records = registry.records_for(service, in_file)
-    valid = {k: p for k, p in records.items() if p.state(registry.time_ms) is PeerState.ACTIVE}
-    active = {key: peer for key, peer in valid.items() if key not in registry.barred}
-    peers, problems = _of_records(active.values(), hub, registry)
+    decide = partial(_decide, hub, registry, route_test(hub))
+    basis = evolve(hub, peers=()), registry.members
+    decisions = (earlier or PerRecord()).results(service, registry, records, decide, basis)
+    active = [each for each in decisions.values() if each.is_active]
+    peers = {each.record.public_key: each.peer for each in active if each.peer}
+    unserved = [each for each in active if each.problem]
+    problems = [each.problem for each in unserved]
+    routes = {network for each in active for network in each.routes}
 
     # The file decides only about the keys of which the replicated state says nothing.
     only_in_file = [
@@ -168,7 +264,8 @@ def admit(
     usable = [peer for peer in only_in_file if not peer.error]
     # A network belongs to one peer. As in wg, the last peer that claims it wins, so a record wins
     # over the file.
-    owners = {network: peer for peer in (*usable, *peers.values()) for network in peer.networks}
+    claimants = (*usable, *peers.values()) if usable else ()
+    owners = {network: peer for peer in claimants for network in peer.networks}
     unresolved = set()
     for peer in usable:
         given = peer
@@ -187,60 +284,63 @@ def admit(
             unresolved.add(peer.endpoint)
         peers[peer.public_key] = given
 
-    locked_out = [records[key].name for key in in_file if key in records and key not in valid]
-    left_out = frozenset(active.keys() - peers.keys()) | {peer.public_key for peer in faulty}
+    routes |= routed_networks(hub, [peers[each.public_key] for each in usable])
+    locked_out = [records[k].name for k in in_file if k in records and not decisions[k].is_valid]
+    left_out = {each.record.public_key for each in unserved} | {it.public_key for it in faulty}
     admitted = hooks.apply(peers, registry.blocked_keys(service) if hooks.added else ())
     access = registry.access.get(service)
-    groups = {key: registry.terms(it).group for key, it in records.items() if not it.is_removed}
+    groups = {key: it.terms.group for key, it in decisions.items() if not it.record.is_removed}
     return Admission(
         peers=admitted,
         locked_out_names=tuple(locked_out),
         problems=tuple(sorted(problems)),
-        left_out=left_out,
+        left_out=frozenset(left_out),
         unresolved=frozenset(unresolved),
         # The routes ignore the hooks' changes, since wg-quick adds them before PostUp.
-        routes=frozenset(routed_networks(hub, peers.values())),
+        routes=frozenset(routes),
         known=frozenset(({*in_file, *hooks.added} - records.keys()) | groups.keys()),
         restriction=Restriction.of(access, admitted, groups) if access else None,
-        review=_review(active.values(), registry, access) if access else Review(),
+        review=_review(active, access) if access else Review(),
         named_networks=_named_networks(service, active, registry),
         closed_gateway=registry.closed_gateway(service, hub) if admitted else None,
     )
 
 
-def _of_records(
-    records: Iterable[TunnelPeer], hub: TunnelFile, registry: PeerRegistry
-) -> tuple[dict[str, WireguardPeer], list[str]]:
-    """Return the peers that can be served by public key, and a clause about each of the others."""
-    peers = {}
-    problems = []
-    members = tuple(registry.members.items())
-    for record in records:
-        if member := _overlapped_member(record.allowed_ips, members):
-            problems.append(
-                f"{record.name} is not admitted: its networks include the member {member}"
-            )
-        elif opened := _unsealed_peer(record, hub.private_key, hub.former_keys):
-            peers[record.public_key] = opened
-        else:
-            problems.append(
-                f"{record.name} is not admitted: its preshared key needs the old PrivateKey"
-            )
-    return peers, problems
+def _decide(
+    hub: TunnelFile, registry: PeerRegistry, gets_route: Callable[[str], bool], record: TunnelPeer
+) -> Decision:
+    profile = registry.profiles.get((record.service, record.public_key))
+    terms = rule.terms(record, profile, registry.people, registry.time_ms)
+    is_valid = record.state(registry.time_ms) is PeerState.ACTIVE
+    is_active = is_valid and record.public_key not in registry.barred
+    facts = record, profile, terms, is_valid, is_active
+    if not is_active:
+        return Decision(*facts)
+    if member := _overlapped_member(record.allowed_ips, registry.members):
+        why = f"its networks include the member {member}"
+    elif peer := _unsealed_peer(record, hub.private_key, hub.former_keys):
+        return Decision(*facts, peer=peer, routes=tuple(filter(gets_route, peer.networks)))
+    else:
+        why = "its preshared key needs the old PrivateKey"
+    return Decision(*facts, problem=f"{record.name} is not admitted: {why}")
 
 
-def _named_networks(service: str, keys: Iterable[str], registry: PeerRegistry) -> Spans:
-    routes = set(registry.usual_routes(service) or ())
-    for key in keys:
-        if profile := registry.profiles.get((service, key)):
-            routes.update(profile.client.routes or ())
+def _named_networks(service: str, active: Iterable[Decision], registry: PeerRegistry) -> Spans:
+    own = {each.profile.client.routes for each in active if each.profile}
+    routes = {route for some in (*own, registry.usual_routes(service)) for route in some or ()}
     return named_networks(routes, registry.policy_of(service))
 
 
-def _review(peers: Iterable[TunnelPeer], registry: PeerRegistry, access: TunnelAccess) -> Review:
-    profiles = ((each, registry.profiles.get((each.service, each.public_key))) for each in peers)
-    devices = ((peer, profile, registry.terms(peer)) for peer, profile in profiles if profile)
-    return Review.of(devices, access)
+def _review(active: Sequence[Decision], access: TunnelAccess) -> Review:
+    """Only a device without a group deserves a look, beside the other devices of its person."""
+    ungrouped = (it.profile for it in active if it.profile and it.terms.group in ("", LOST))
+    people = {profile.identity for profile in ungrouped}
+    devices = (
+        (it.record, it.profile, it.terms)
+        for it in active
+        if it.profile and it.profile.identity in people
+    )
+    return Review.of(devices if people else (), access)
 
 
 def _mistakes(of_file: Iterable[WireguardPeer]) -> Iterator[str]:
@@ -263,14 +363,14 @@ def _is_named(endpoint: str) -> bool:
     return bool(endpoint) and not is_endpoint(endpoint)
 
 
-@lru_cache(maxsize=MAX_LIVE_NETWORKS)
-def _overlapped_member(allowed_ips: tuple[str, ...], members: tuple[tuple[str, str], ...]) -> str:
+def _overlapped_member(allowed_ips: tuple[str, ...], members: Mapping[str, str]) -> str:
     """Return a member whose address lies in these networks, or "".
 
     Such a member joined after the peer was added. The peer's route would send Raft traffic into the
     tunnel.
     """
-    return next((member for at, member in members for ip in allowed_ips if overlap(ip, at)), "")
+    overlapped = (member for at, member in members.items() for ip in allowed_ips if overlap(ip, at))
+    return next(overlapped, "")
 
 
 @lru_cache(maxsize=MAX_LIVE_NETWORKS)

@@ -1,6 +1,7 @@
 """Keeps a tunnel's `Admission`, and computes it again only when its inputs change.
 
-With thousands of peers `admit` is slow. So it runs in a thread, and a standby runs it in advance.
+With thousands of peers `admit` is slow. So it runs in a thread, decides again only on the records
+that have changed, and a standby runs it in advance.
 """
 
 from collections.abc import Iterator, Mapping
@@ -22,7 +23,7 @@ from nefia.config.tunnel.wg_quick import TunnelFile
 from nefia.hub.access import published_names
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.peers import claims
-from nefia.hub.peers.admission import Admission, PeerRegistry, admit
+from nefia.hub.peers.admission import Admission, Decision, PeerRegistry, PerRecord, admit
 from nefia.hub.peers.replicated_state import TunnelStore
 
 
@@ -46,6 +47,7 @@ class Admitter:
 
     def __init__(self, service: str) -> None:
         self._service = service
+        self._decisions = PerRecord[Decision]()
         self.in_force = Admission()
         self.inputs: Inputs | None = None
         """The inputs from which `in_force` was computed."""
@@ -59,7 +61,7 @@ class Admitter:
     async def compute(self, inputs: Inputs) -> Admission:
         """Return who would be admitted, and keep the result for `put_in_force`."""
         if self._newest is None or self._newest.inputs != inputs:
-            decide = partial(admit, self._service, *inputs)
+            decide = partial(admit, self._service, *inputs, self._decisions)
             admission = await trio.to_thread.run_sync(decide, abandon_on_cancel=True)
             self._newest = _Result(inputs, admission)
         return self._newest.admission

@@ -22,7 +22,7 @@ from nefia.base.text import ip_of, listed
 from nefia.config.tunnel.peer_names import as_name, as_stored, composed
 from nefia.config.tunnel.wg_quick import TunnelFile, WireguardPeer, name_for
 from nefia.hub.link.hook_overrides import HookOverrides
-from nefia.hub.peers.admission import PeerRegistry
+from nefia.hub.peers.admission import PeerRegistry, PerRecord
 from nefia.hub.peers.census import Census
 from nefia.hub.peers.dns_names import Names, label_of
 from nefia.hub.peers.known_peer import KnownPeer
@@ -74,6 +74,8 @@ class FilePeers:
 
     hub: TunnelFile
     hooks: HookOverrides = field(factory=HookOverrides)
+    described: PerRecord[KnownPeer] = field(factory=PerRecord, init=False, eq=False)
+    """The records as the last directory of this file has described them."""
 
     @cached_property
     def by_key(self) -> dict[str, WireguardPeer]:
@@ -188,8 +190,10 @@ class PeerDirectory:
     def peers(self) -> list[KnownPeer]:
         """All peers, sorted by cursor."""
         of_file = [self._shown(p) for p in self.file.known if p.public_key not in self.records]
-        added = map(self.of_record, self.records.values())
-        return sorted([*of_file, *added], key=attrgetter("cursor"))
+        added = self.file.described.results(
+            self.service, self.registry, self.records, self.of_record
+        )
+        return sorted([*of_file, *added.values()], key=attrgetter("cursor"))
 
     @cached_property
     def search(self) -> PeerSearch:
