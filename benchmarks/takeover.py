@@ -8,7 +8,10 @@ until the packet arrives that gives it a new session. Afterwards it must reach t
 
 With --ssh, somebody types in an ssh session on each device, and the figures are the sessions'
 longest pauses. A lost session ends the benchmark. With --cloud, the hub's address arrives late, and
-the silence counts from then.
+the silence counts from then. With --slow, so many further devices have a round trip of 700 ms, and
+the figures are theirs. With --burst, the link loses all packets for so long at a time.
+
+The 99.9th percentile needs thousands of silences for each fault, as with --trials 25.
 """
 
 import argparse
@@ -47,6 +50,24 @@ from tests.releases import RELEASES
 
 MOVE_SECONDS = 2.0
 """How long the cloud's provider takes at least."""
+SLOW_DELAY_SECONDS = 0.35
+
+
+class BurstyLink(Link):
+    """Loses the same share of packets as a `Link`, but in bursts of `seconds`."""
+
+    def __init__(self, delay: float, seconds: float) -> None:
+        super().__init__(delay)
+        self._seconds = seconds
+
+    @property
+    def loss(self) -> float:
+        interval = time.monotonic() // self._seconds
+        return 1.0 if random.Random(interval).random() < self._share else 0.0
+
+    @loss.setter
+    def loss(self, share: float) -> None:
+        self._share = share
 
 
 def silences(hub: Hub, devices: Devices, fault: str) -> list[float]:
@@ -105,8 +126,13 @@ def set_up(
     provider = Provider(directory)
     later = [provider.service] if options.cloud else []
     hub = open_hub(directory, release, stack, *later)
-    link = Link(options.delay / 1000)
+    delay = options.delay / 1000
+    link = BurstyLink(delay, options.burst / 1000) if options.burst else Link(delay)
     devices = hub.connect(options.devices, link)
+    if options.slow:
+        slow_link = Link(SLOW_DELAY_SECONDS)
+        devices = hub.connect(options.slow, slow_link)
+        slow_link.loss = options.loss / 100
     link.loss = options.loss / 100
     if options.ssh:
         start_server(hub)
@@ -118,8 +144,8 @@ def set_up(
 
 def quantiles(seconds: list[float]) -> str:
     ordered = sorted(seconds)
-    percentile = ordered[math.ceil(0.99 * len(ordered)) - 1]
-    return f"{statistics.median(ordered):.2f} / {percentile:.2f} / {ordered[-1]:.2f} s"
+    percentiles = [ordered[math.ceil(share * len(ordered)) - 1] for share in (0.99, 0.999, 1)]
+    return " / ".join(f"{each:.2f}" for each in (statistics.median(ordered), *percentiles)) + " s"
 
 
 def parse_options() -> argparse.Namespace:
@@ -130,6 +156,8 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--devices", type=positive, default=200)
     parser.add_argument("--delay", type=float, default=30, help="in ms, each way")
     parser.add_argument("--loss", type=float, default=2, help="in percent, each way")
+    parser.add_argument("--burst", type=positive, help="how long each loss lasts, in ms")
+    parser.add_argument("--slow", type=positive, help="the number of slow devices")
     parser.add_argument("--trials", type=positive, default=10)
     with_nat_source = RELEASES[RELEASES.index("7d08af8") :]
     parser.add_argument("--release", choices=with_nat_source, default=RELEASES[-1])
@@ -160,7 +188,7 @@ def main() -> None:
                 print(f"{name}, {fault}: {quantiles(seconds)}", file=sys.stderr)
                 found[name] += seconds
             rows.append([fault, *map(quantiles, found.values())])
-    print(table(["median / 99th percentile / last", *versions], rows))
+    print(table(["median / 99th / 99.9th percentile / last", *versions], rows))
 
 
 if __name__ == "__main__":

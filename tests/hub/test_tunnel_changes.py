@@ -219,7 +219,7 @@ async def test_an_unanswered_call_is_repeated_with_all_settings_of_the_peer(inne
     tunnel = await started(inner, link, connected_before(A))
     before = dict(link.peers[A])
     await watch(tunnel, 60)
-    assert removals(link) == [f"wg set wg0 peer {A} remove"] * 4
+    assert removals(link) == [f"wg set wg0 peer {A} remove"] * 5
     assert link.peers[A] == before
     assert not tunnel.status().note
 

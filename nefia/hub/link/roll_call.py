@@ -13,6 +13,10 @@ round confirms all sessions again, which is harmless, and repeats the unanswered
 A repeated call cancels the previous call, whose answer may only be slow. So the pauses between the
 rounds grow, no round begins while answers arrive, and the last call is left standing.
 
+But once most devices have answered, the rest are usually lost and not slow. Two *quick* rounds then
+take the place of the first. At 2 % loss, three calls leave out one device in 5,000. They are over
+after 0.4 s, when the first round would have begun, so a slow device loses little by them.
+
 The rounds of a thousand idle devices take seconds. So the working devices have a roll call of their
 own, which runs beside that of the others. It even begins while the tunnel's start is still adding
 the other peers: between two batches of them, the start runs the round that is due.
@@ -31,6 +35,11 @@ from nefia.node.outages.attendance import Attendance
 
 PAUSES_SECONDS = (0.4, 0.8, 1.6, 3.2)
 """How long the calls stand before each round. A round trip of 700 ms fits into the second pause."""
+QUICK_ROUNDS = 2
+QUICK_PAUSE_SECONDS = 0.2
+QUICK_SECONDS = 0.85
+"""No quick round begins later than this after the first calls. The first ordinary round would have
+begun after 0.4 s, so quick rounds delay no slow device by half a second."""
 LAST_PAUSE_SECONDS = 1.0
 """The answers to the last calls get this long to be counted and confirmed."""
 COUNTED_ROUNDS = 3
@@ -145,9 +154,14 @@ class RollCall:
         """The newest calls. The hub works in order, so a device that has not answered an older call
         is away, and must not hold up the others."""
         self._answered: frozenset[str] = frozenset()
-        self._hears_anybody = False
-        """Some peer has a handshake, perhaps one of the other roll call."""
+        self._heard = 0
+        """How many peers have had a handshake, with those of the other roll call."""
+        self._are_answers_arriving = False
+        """The last reading has found more handshakes than the reading before it."""
         self._rounds_done = 0
+        self._quick_rounds_left = QUICK_ROUNDS
+        self._quick_until = math.inf
+        """The first round sets it."""
         self._rounds_for_start = ROUNDS_IN_START
         self._pause_began_at: float | None = None
         """None until the start has made the first calls."""
@@ -174,20 +188,22 @@ class RollCall:
         if self._rounds_done >= self._rounds_for_start:
             return None
         is_due = self._rest_of_pause() <= 0
-        if self._under_way() or (is_due and self._missing()):
+        may_be_quick = self._has_quick_round() and self._rest_of(QUICK_PAUSE_SECONDS) <= 0
+        if self._under_way() or ((is_due or may_be_quick) and self._missing()):
             is_first_reading = not self._answered
             await self._read()
             if is_first_reading:  # Only a further reading can show that answers still arrive.
                 self._active_at = self._pause_began_at
-        if self._under_way() or not is_due:
+        is_quick = may_be_quick and self._hears_anybody and self._are_the_rest_lost()
+        if not is_quick and (self._under_way() or not is_due):
             return None
         if not self._hears_anybody:
             # The hub's address may come with a later service, which waits for this start.
             self._rounds_for_start = 0
             return None
         due = Round(self._answered, self._missing())
+        self._count_round(is_quick=is_quick)
         self._note_calls(due.to_call_again)
-        self._rounds_done += 1
         return due
 
     async def run(self, await_later_services: Callable[[], Awaitable[None]]) -> None:
@@ -244,6 +260,8 @@ class RollCall:
         if self._starts_over.is_set():
             self._starts_over = trio.Event()
             self._rounds_done = 0
+            self._quick_rounds_left = QUICK_ROUNDS
+            self._quick_until = math.inf
             await self._await_quiet()
             await self._repeat_calls(self._clock.now() + ROUNDS_SECONDS)
             await self._rounds()
@@ -260,15 +278,18 @@ class RollCall:
     async def _rounds(self) -> None:
         deadline = self._clock.now() + ROUNDS_SECONDS
         while self._rounds_done < len(PAUSES_SECONDS):
-            await self._listen(self._rest_of_pause())
-            await self._await_quiet()
+            due_at = self._clock.now() + self._rest_of_pause()
+            is_quick = await self._await_quick_round(due_at)
+            if not is_quick:
+                await self._listen(due_at - self._clock.now())
+                await self._await_quiet()
             if self._starts_over.is_set():
                 return
+            self._count_round(is_quick=is_quick)
             # Both ask for the link at once, so that no batch of the other roll call comes between.
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._link.send_keepalives, self._answered)
                 nursery.start_soon(self._repeat_calls, deadline)
-            self._rounds_done += 1
             self._pause_began_at = self._clock.now()
             # If nobody answers, the network may still be learning the hub's new place.
             is_reachable = self._hears_anybody and self._are_services_ready.is_set()
@@ -277,6 +298,42 @@ class RollCall:
                 self._is_counted.set()
         await self._listen(LAST_PAUSE_SECONDS)
         await self._link.send_keepalives(self._answered)
+
+    async def _await_quick_round(self, ordinary_at: float) -> bool:
+        """Return True once it is time for a quick round, or False if an ordinary round is next."""
+        if not self._has_quick_round():
+            return False
+        await self._listen(self._rest_of(QUICK_PAUSE_SECONDS))
+        while self._has_quick_round() and not self._starts_over.is_set():
+            if self._are_the_rest_lost():
+                return True
+            if self._clock.now() >= ordinary_at:
+                break
+            await self._listen(min(LOOK_SECONDS, ordinary_at - self._clock.now()))
+        return False
+
+    def _has_quick_round(self) -> bool:
+        return self._quick_rounds_left > 0 and self._clock.now() <= self._quick_until
+
+    def _are_the_rest_lost(self) -> bool:
+        """If many are missing, or answers arrive, the hub or the network is slow.
+
+        Repeated calls would then cancel answers that wait in the hub's queue, and flood it.
+        """
+        missing = len(self._missing())
+        are_few = missing <= max(1, len(self.connected) // 2)
+        return not missing or (are_few and not self._are_answers_arriving)
+
+    def _count_round(self, *, is_quick: bool) -> None:
+        """Call it before the round's calls. The quick rounds together count as the first round."""
+        if self._rounds_done == 0:
+            assert self._pause_began_at is not None
+            self._quick_until = self._pause_began_at + QUICK_SECONDS
+        if is_quick:
+            self._quick_rounds_left -= 1
+            self._rounds_done = max(self._rounds_done, 1)
+        else:
+            self._rounds_done += 1
 
     async def _call(self, keys: Sequence[str]) -> None:
         """Make the first call to each of these peers that has not had it."""
@@ -307,10 +364,13 @@ class RollCall:
         self._active_at = self._pause_began_at = self._clock.now()
 
     def _rest_of_pause(self) -> float:
-        """Return the seconds until the next round is due."""
+        """Return the seconds until the next ordinary round is due."""
+        return self._rest_of(PAUSES_SECONDS[self._rounds_done])
+
+    def _rest_of(self, pause_seconds: float) -> float:
         if self._pause_began_at is None:
             return math.inf
-        return self._pause_began_at + PAUSES_SECONDS[self._rounds_done] - self._clock.now()
+        return self._pause_began_at + pause_seconds - self._clock.now()
 
     async def _await_room(self) -> int:
         """Wait until there is room for a batch of calls, and return for how many."""
@@ -341,7 +401,8 @@ class RollCall:
     async def _read(self) -> None:
         asked_at = self._clock.now()
         heard = await self._link.peers_with_handshake()
-        self._hears_anybody |= bool(heard)
+        self._are_answers_arriving = len(heard) > self._heard
+        self._heard = max(self._heard, len(heard))
         new = (heard & self._own) - self._answered
         if new:
             self._answered |= new
@@ -352,6 +413,10 @@ class RollCall:
             self._last_answer_at = self._clock.now()
         if not self._missing():
             self._is_counted.set()
+
+    @property
+    def _hears_anybody(self) -> bool:
+        return self._heard > 0
 
     def _under_way(self) -> list[str]:
         return [key for key in self._window if key not in self._answered]

@@ -27,6 +27,8 @@ class Device:
     lost: Counter = field(factory=Counter)
     """How many of its first calls and confirmations are lost."""
     calls: list = field(factory=list)
+    outage: tuple = (0, 0)
+    """It gets no packet from the first of these times to the second."""
     handshake_at: float = inf
     back_at: float = inf
 
@@ -60,6 +62,8 @@ class Hub:
         device.handshake_at = inf
         arrives_at = self.now() + device.round_trip
         if len(device.calls) <= device.lost["call"] or arrives_at < self.address_at:
+            return
+        if device.outage[0] <= self.now() < device.outage[1]:
             return
         device.handshake_at = arrives_at
         if self.answer_seconds:
@@ -140,7 +144,64 @@ async def test_every_device_returns_whichever_two_packets_it_loses(seed):
     assert last_of(present) < 6
     assert attendance.connected == len(connected)
     assert attendance.answered == len(present)
-    assert max(len(each.calls) for each in connected) <= 10
+    assert max(len(each.calls) for each in connected) <= 12
+
+
+def lossy(random, round_trip, loss=0.02):
+    """A call fails if it or its answer is lost."""
+    lost = Counter()
+    while random.random() < 1 - (1 - loss) ** 2:
+        lost["call"] += 1
+    while random.random() < loss:
+        lost["confirmation"] += 1
+    return Device(round_trip, lost)
+
+
+@pytest.mark.parametrize("lost", [{"call": 2}, {"confirmation": 2}, {"call": 1, "confirmation": 1}])
+@simulated
+async def test_two_lost_packets_cost_a_device_half_a_second(lost):
+    unlucky = Device(lost=Counter(lost))
+    await Hub([unlucky, away(), *(Device() for _ in range(20))]).run()
+    assert unlucky.back_at < 0.55
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("round_trips", [(0.06,), (0.01, 0.03, 0.06, 0.1, 0.15)])
+@simulated
+async def test_at_2_percent_loss_999_of_1000_devices_are_back_within_0_8_seconds(round_trips):
+    """The hub of a kill or a switchover has made its first calls after half a second."""
+    random = Random(0)
+    times = []
+    for _ in range(200):
+        devices = [lossy(random, random.choice(round_trips)) for _ in range(200)]
+        await Hub([*devices, away()], working=range(20), answer_seconds=0.0005).run()
+        times += [each.back_at for each in devices]
+    assert sorted(times)[len(times) * 999 // 1000] < 0.8
+
+
+@pytest.mark.landing(first=1)
+@pytest.mark.parametrize("outage", [(0, 0), (0, 0.3), (0, 0.5), (0, 1), (0, 2)])
+@pytest.mark.parametrize("others", [0.03, 0.15, 0.3])
+@pytest.mark.parametrize("round_trip", [0.7, 0.5, 0.3, 0.03])
+@simulated
+async def test_quick_rounds_delay_no_slow_device_by_half_a_second(
+    round_trip, others, outage, monkeypatch
+):
+    async def back_at():
+        slow = Device(round_trip, outage=outage)
+        await Hub([slow, away(), *(Device(others) for _ in range(20))]).run()
+        return slow.back_at
+
+    with_quick_rounds = await back_at()
+    monkeypatch.setattr(roll_call, "QUICK_ROUNDS", 0)
+    assert with_quick_rounds < await back_at() + 0.5
+
+
+@simulated
+async def test_if_most_devices_are_slow_no_quick_round_cancels_their_calls():
+    devices = [Device(), *(Device(round_trip=0.3) for _ in range(20))]
+    await Hub(devices).run()
+    assert {len(each.calls) for each in devices} == {1}
 
 
 @simulated
@@ -212,15 +273,16 @@ async def test_a_working_device_waits_for_no_idle_one(place, lost):
     hub = Hub(devices, working=[place], answer_seconds=0.002)
     attendance, _ = await hub.counted()
 
-    # A repeated call's answer queues behind those of one window of idle devices.
-    queue = WINDOW * 0.002 if lost == ["call"] else 0
+    # No quick round comes while the idle devices answer, and a repeated call's answer queues behind
+    # one window of theirs.
+    queue = roll_call.QUICK_PAUSE_SECONDS + WINDOW * 0.002 if lost == ["call"] else 0
     assert among_idle.back_at <= alone.back_at + queue + 0.01
     assert last_of(devices) < 1.1 * 1001 * 0.002
     assert attendance.answered == attendance.connected == 1001
 
 
 @pytest.mark.parametrize("lost", ["call", "confirmation"])
-@pytest.mark.parametrize(("times", "repeated_at"), [(1, 0.4), (2, 1.2)])
+@pytest.mark.parametrize(("times", "repeated_at"), [(1, 0.2), (2, 0.4)])
 @pytest.mark.parametrize("batches", [0, 1, 7, 20, 200])
 @simulated
 async def test_no_round_waits_until_the_idle_peers_are_added(batches, times, repeated_at, lost):
@@ -228,17 +290,17 @@ async def test_no_round_waits_until_the_idle_peers_are_added(batches, times, rep
     hub = Hub([unlucky, *(Device() for _ in range(1000))], working=[0, 1])
     await hub.add_others(batches, seconds=0.041)
     await hub.run()
-    assert unlucky.back_at == pytest.approx(repeated_at, abs=0.09)
+    assert repeated_at <= unlucky.back_at < repeated_at + 0.15
     assert len(hub.devices[1].calls) == 1
 
 
 @pytest.mark.parametrize("batches", [0, 5, 15, 100])
 @simulated
-async def test_the_rounds_of_the_start_count_among_the_four(batches):
+async def test_the_rounds_of_the_start_count_among_the_five(batches):
     hub = Hub([away(), Device()], working=[0, 1])
     await hub.add_others(batches)
     attendance, counted_at = await hub.counted()
-    assert len(hub.devices[0].calls) == 5
+    assert len(hub.devices[0].calls) == 6
     assert (attendance.connected, attendance.answered) == (2, 1)
     assert counted_at < hub.devices[0].calls[-1]
 
@@ -334,7 +396,7 @@ async def test_devices_that_were_not_connected_are_called_once_and_last():
 async def test_a_later_service_cancels_no_call_if_most_devices_have_answered():
     far = Device(round_trip=0.7)
     await Hub([Device(), Device(), far]).run(ready_at=1)
-    assert len(far.calls) == 2
+    assert len(far.calls) == 1 + roll_call.QUICK_ROUNDS
 
 
 @pytest.mark.parametrize("moved_at", [0.5, 1.3, 3, 20])
@@ -357,4 +419,4 @@ async def test_a_cancelled_roll_call_goes_on_and_a_finished_one_does_not():
     await hub.run()
     await hub.run()
     assert last_of(devices[1:]) < 0.5
-    assert len(devices[0].calls) == 5
+    assert len(devices[0].calls) == 6
