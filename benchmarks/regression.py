@@ -6,6 +6,10 @@ It needs root, and an otherwise idle machine. The two versions run side by side,
 each round. A figure is a loss if the median of its ratios exceeds the tolerance, and this checkout
 is worse in so many rounds that chance would explain it less than once in 40 runs (a sign test).
 That takes at least six rounds.
+
+A failover's silence varies so much that nine rounds miss a loss of 15 %. So a failover gets further
+rounds, up to eight times as many, until the same test shows a loss or rules out one of 15 %. A
+figure for which it does neither is marked as unsure.
 """
 
 import argparse
@@ -33,6 +37,8 @@ from nefia.cli.bench.load import LoadPlan
 from tests.releases.installed import CHECKOUT
 
 TOLERANCE, CHANCE = 1.1, 0.025
+TO_BE_SEEN = 1.15
+MOST_BATCHES = 8
 WRITES_PER_RUN = {1: 500, 64: 5000}
 IDLE_SECONDS = 3.0
 """A round takes as long as the period in which a hub reads its peers."""
@@ -52,14 +58,37 @@ class Cost:
 
     @property
     def is_loss(self) -> bool:
-        count, worse = len(self.ratios), sum(ratio > 1 for ratio in self.ratios)
-        chance = sum(math.comb(count, each) for each in range(worse, count + 1)) / 2**count
-        return statistics.median(self.ratios) > TOLERANCE and chance < CHANCE
+        is_worse = _is_no_chance([ratio > 1 for ratio in self.ratios])
+        return statistics.median(self.ratios) > TOLERANCE and is_worse
+
+    @property
+    def is_unsure(self) -> bool:
+        """The rounds show no loss, but do not rule out one of `TO_BE_SEEN` either."""
+        return not (self.is_loss or _is_no_chance([ratio < TO_BE_SEEN for ratio in self.ratios]))
 
     def row(self) -> list[object]:
         medians = map(statistics.median, (*(self.rounds[name] for name in VERSIONS), self.ratios))
         spread = f"{min(self.ratios):.2f} to {max(self.ratios):.2f}"
-        return [self.title, *medians, spread, "LOSS" if self.is_loss else ""]
+        verdict = "LOSS" if self.is_loss else "unsure" if self.is_unsure else ""
+        return [self.title, *medians, f"{len(self.ratios)}: {spread}", verdict]
+
+
+def _is_no_chance(outcomes: Sequence[bool]) -> bool:
+    """Tell whether a fair coin would seldom give so many that are true."""
+    count = len(outcomes)
+    ways: int = sum(math.comb(count, each) for each in range(sum(outcomes), count + 1))
+    return ways < CHANCE * (1 << count)
+
+
+def until_sure(title: str, batch: Callable[[], Mapping[str, Sequence[float]]]) -> Cost:
+    rounds: dict[str, list[float]] = {name: [] for name in VERSIONS}
+    cost = Cost(title, rounds)
+    for _ in range(MOST_BATCHES):
+        for name, figures in batch().items():
+            rounds[name] += figures
+        if not cost.is_unsure:
+            break
+    return cost
 
 
 @contextmanager
@@ -95,7 +124,8 @@ def failovers(rounds: int) -> Iterator[Cost]:
         systems = {name: partial(site, release=release) for name, release in VERSIONS.items()}
         with side_by_side(systems) as sites:
             for fault in ("switchover", "kill", "vanish"):
-                yield Cost(f"silent seconds of {title}, {fault}", in_turn(sites, fault, rounds))
+                batch = partial(in_turn, sites, fault, rounds)
+                yield until_sure(f"silent seconds of {title}, {fault}", batch)
 
 
 def idle(rounds: int) -> Iterator[Cost]:

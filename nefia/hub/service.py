@@ -39,7 +39,7 @@ from nefia.api.remarks.tunnels import (
 )
 from nefia.api.services import ServiceDetail
 from nefia.base.clock import NodeClock, sleep, tick
-from nefia.base.errors import Conflict, ServiceFailed
+from nefia.base.errors import Conflict, NefiaError, ServiceFailed, first_of
 from nefia.base.execute import Execute, execute
 from nefia.base.text import listed
 from nefia.config import ServiceConfig
@@ -54,7 +54,7 @@ from nefia.hub.gateway.keeper import Gateways
 from nefia.hub.gateway.nat import Nat, portal_ports
 from nefia.hub.link import quarantine
 from nefia.hub.link.corrections import Corrections
-from nefia.hub.link.device import USUAL_MTU, Device, PeerStatus
+from nefia.hub.link.device import USUAL_MTU, Device, PeerStatus, link_exists
 from nefia.hub.link.endpoints import (
     CONNECTED_SECONDS,
     EndpointRecorder,
@@ -206,7 +206,11 @@ class Tunnel:
     # Starting.
 
     async def prepare(self) -> None:
-        """Work out what a start would admit now. Nothing on this machine is changed."""
+        """Work out what a start would admit now.
+
+        If this machine has a table of what it forwards, that learns of the tunnel. Nothing else on
+        the machine is changed.
+        """
         with suppress(OSError, ValueError):  # The start would report it.
             file = await self._on_disk.read()
             inputs = Inputs(file, self.store.registry(), {}, HookOverrides())
@@ -214,11 +218,16 @@ class Tunnel:
             await self._connections.prepare(admission.peers)
             if admission.restriction:
                 await self._enforcer.prepare(admission.restriction)
+            if not link_exists(
+                self.config.interface
+            ):  # It may be foreign, or a start may be ahead.
+                await self._gateways.forward(self.config.interface, admission.named_networks)
 
     async def start(self, tenure: Tenure) -> None:
         deadline = self._clock.now() + self.config.start_timeout
         try:
-            await self._start(tenure, routes_first=True)
+            with self._gateways.starting():
+                await self._start(tenure, routes_first=True)
         except ServiceFailed as failure:
             # PostUp may add a route to a peer itself, since version 0.1 added none before it. A
             # script may hide ip's error, so only a second attempt can tell.
@@ -257,8 +266,7 @@ class Tunnel:
                 self._routes = Routes(config.interface, self._file, self._run)
                 await self._admit(self._file)
                 await self._gateways.forward(config.interface, self._admission.named_networks)
-                await self._apply_gateway()
-                present = await self._bring_up(routes_first=routes_first)
+                present = await self._bring_up_with_gateway(routes_first=routes_first)
                 self._hook_nat = HookNat(config.interface, self._file)
                 self._term = tenure.term
                 await self._admit(self._hub)
@@ -305,6 +313,22 @@ class Tunnel:
     def ip_versions(self) -> set[int]:
         """The IP versions inside a tunnel that has been started."""
         return {each.version for each in self._file.addresses} or {4}
+
+    async def _bring_up_with_gateway(self, *, routes_first: bool) -> Mapping[str, PeerStatus]:
+        """The gateway has to be there before the first peer, which only a hook gets this early.
+
+        Without hooks, the gateway's commits therefore run while wg and ip configure the link.
+        """
+        if self._file.pre_up or self._file.post_up:
+            await self._apply_gateway()
+            return await self._bring_up(routes_first=routes_first)
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._apply_gateway)
+                present = await self._bring_up(routes_first=routes_first)
+        except* (OSError, ValueError, NefiaError) as group:
+            raise first_of(group) from None
+        return present
 
     async def _bring_up(self, *, routes_first: bool) -> Mapping[str, PeerStatus]:
         """Configure the link and run PostUp. Return the peers that the link has afterwards."""

@@ -1,7 +1,8 @@
 """Does on a standby those parts of a hub's start that need no link, to shorten the takeover.
 
-The standby works out which peers it would admit and what nftables would get, and has the kernel
-load the modules that a start needs. The leader tells it which devices to call first.
+The standby works out which peers it would admit and what nftables would get, keeps its table of
+what is forwarded up to date, and has the kernel load the modules that a start needs. The leader
+tells it which devices to call first.
 """
 
 from collections.abc import Sequence
@@ -10,10 +11,11 @@ from contextlib import suppress
 import trio
 from attrs import frozen
 
-from nefia.base.clock import NodeClock, next_tick, sleep, tick
+from nefia.base.clock import NodeClock, next_tick, sleep
 from nefia.hub.gateway.nat import listening_ports
 from nefia.hub.hubs import tunnels_of
 from nefia.hub.link.device import Device
+from nefia.hub.peers.admission import PeerRegistry
 from nefia.hub.service import COMMAND_TIMEOUT_SECONDS, Tunnel
 from nefia.net.call import Call
 from nefia.node.node import Node
@@ -57,25 +59,27 @@ def take_working_keys(node: Node, clock: NodeClock, _sender: str, message: Worki
 async def stay_prepared(node: Node, clock: NodeClock) -> None:
     """Prepare the node's tunnels while it does not lead, until cancelled.
 
-    It follows each change of the peers, since a restarted node gets its state only after a moment.
+    It follows each change of the state. A restarted node gets its tunnels and its peers only after
+    a moment, and a former leader may have to take over again at once.
     """
+
+    def inputs() -> dict[Tunnel, PeerRegistry]:
+        tunnels = () if node.leads else tunnels_of(node).values()
+        return {each: each.store.registry() for each in tunnels}
+
     has_asked_kernel = False
     while True:
-        tunnels = [] if node.leads else list(tunnels_of(node).values())
-        if not tunnels:
-            await tick(clock, PREPARE_SECONDS)
-            continue
-        registries = [each.store.registry() for each in tunnels]
+        prepared = inputs()
         began = clock.now()
-        for tunnel in tunnels:
+        for tunnel in prepared:
             await tunnel.prepare()
         rest = min(REST_FACTOR * (clock.now() - began), PREPARE_SECONDS)
-        if not has_asked_kernel:
+        if prepared and not has_asked_kernel:
             has_asked_kernel = True
-            await _load_modules(tunnels, clock)
+            await _load_modules([*prepared], clock)
         await sleep(clock, rest)
         with clock.deadline_scope(next_tick(clock, PREPARE_SECONDS)):
-            while registries == [each.store.registry() for each in tunnels]:
+            while prepared == inputs():
                 await node.replica.applier.applied.wait()
                 await sleep(clock, LOOK_SECONDS)
 

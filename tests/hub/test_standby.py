@@ -49,6 +49,21 @@ async def test_a_restarted_standby_is_ready_soon_after_it_has_its_state(monkeypa
     assert hub.prepared[-1] == 1
 
 
+@simulated
+async def test_a_former_leader_is_ready_soon_after_its_successors_first_entry(monkeypatch):
+    hub = Standby(monkeypatch, seconds=0.01)
+    hub.node.leads = True
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(standby.stay_prepared, hub.node, TrioNodeClock())
+        await trio.sleep(0.01)
+        assert hub.prepared == []
+        hub.node.leads = False
+        hub.apply(0)
+        await trio.sleep(0.2)
+        nursery.cancel_scope.cancel()
+    assert hub.prepared == [0]
+
+
 @pytest.mark.parametrize(("change", "most"), [(1, 30 / (5 * 0.2)), (0, 30 / 3 + 1)])
 @simulated
 async def test_a_stream_of_entries_keeps_no_standby_busy(monkeypatch, change, most):

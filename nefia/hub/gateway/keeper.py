@@ -6,7 +6,7 @@ follows its link, and leaves a record in /run by which the next daemon finds wha
 
 import math
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 
 import structlog
@@ -50,7 +50,7 @@ LEGACY_SECONDS = 1.5
 QUIET_SECONDS = 1.0
 """The rules of iptables-legacy have to stay the same for this long before nefia adds its own."""
 OPEN_SECONDS = 0.5
-"""How long a tunnel's start waits for its table."""
+"""How long a tunnel's start waits for its table, and a routine look for such a start."""
 PROGRAM_SECONDS = 30.0
 """The time limit for a program, which may wait for a reload of firewalld."""
 SHUTDOWN_SECONDS = 3.0
@@ -165,6 +165,9 @@ class Gateways:
         """Set once the machine may forward for a gateway. It then does so until it reboots."""
         self._isolation = isolation.Isolation()
         self._isolation_due = trio.Event()
+        self._started = trio.Event()
+        """Set unless a tunnel is `starting`."""
+        self._started.set()
         self._commits = trio.CapacityLimiter(1)
         """Keeps the commits in order, even those that nobody waits for any more."""
 
@@ -188,7 +191,8 @@ class Gateways:
     async def forward(self, interface: str, networks: Spans) -> None:
         """Have a tunnel's packets forwarded, and let `networks` open connections to its devices.
 
-        Call it for each tunnel, even if it is no gateway, and before `open`.
+        Call it for each tunnel, even if it is no gateway, and before `open`. A standby calls it
+        too, so that its takeover finds the table as it should be.
         """
         if not self._isolation.note_tunnel(interface, networks):
             return
@@ -198,6 +202,19 @@ class Gateways:
             self._isolation_due.set()  # The wait may end before it is this commit's turn.
             with self._clock.deadline_scope(self._clock.now() + OPEN_SECONDS):
                 await self._in_order(self._restore_isolation)
+
+    @contextmanager
+    def starting(self) -> Iterator[None]:
+        """Hold back the routine looks at what is forwarded, for a tunnel's start.
+
+        The start adds a link and several tables. A look for each of them would cost it more than
+        all its own work, and the gateway's commit would wait behind them.
+        """
+        self._started = started = trio.Event()
+        try:
+            yield
+        finally:
+            started.set()
 
     def close(self, interface: str) -> None:
         """Have the link's gateway removed soon. A saved ruleset can bring one without a record."""
@@ -253,6 +270,8 @@ class Gateways:
                     with self._clock.deadline_scope(next_tick(self._clock, RECHECK_SECONDS)):
                         await self._isolation_due.wait()
                     await sleep(self._clock, RESTORE_PAUSE_SECONDS)
+                    with self._clock.deadline_scope(self._clock.now() + OPEN_SECONDS):
+                        await self._started.wait()
 
     async def _wake_isolation(self, events: KernelEvents) -> None:
         while True:

@@ -17,10 +17,14 @@ from nefia.hub.access.spans import Spans
 from nefia.hub.gateway import chains, exposure, firewalls, isolation, keeper, records
 from nefia.hub.gateway.isolation_table import PREFIX, Forwarded, IsolationTable
 from nefia.hub.link import forwarding
+from nefia.hub.service import Tunnel
 from nefia.linux import nftables as nft
 from nefia.linux.netlink import each_message
 from nefia.state.records import AccessPolicy, AccessRule
+from tests.hub.fake_tunnel import FakeStore, FakeTools, inner
 from tests.node.simulated import at_once
+
+__all__ = ["inner"]
 
 LINKS = ("lo", "eth0", "eth1", "docker0", "wg0", "wg1")
 OFFICE = Spans.of_networks(["10.1.0.0/24"])
@@ -305,3 +309,41 @@ async def test_where_the_machine_forwards_only_the_tunnels_switch_is_set(machine
     machine.set("ipv4/ip_forward", "1")
     await keeper.Gateways(TrioNodeClock()).open("wg0", [4], nat=None)
     assert (machine.get("ipv4/conf/wg0/forwarding"), machine.commits) == ("1", 0)
+
+
+@pytest.mark.simulated
+@pytest.mark.parametrize("start_seconds", [0.3, 60])
+async def test_a_routine_look_waits_for_a_start_but_not_for_long(
+    machine, monkeypatch, nursery, start_seconds
+):
+    flushes, flushed = trio.open_memory_channel(1)
+    monkeypatch.setattr(keeper, "ruleset_events", lambda: Mock(changed=flushed.receive))
+    monkeypatch.setattr(keeper, "link_events", lambda: Mock(changed=trio.sleep_forever))
+    monkeypatch.setattr(keeper.Gateways, "_keep_gateways", AsyncMock())
+    gateways = keeper.Gateways(TrioNodeClock())
+    begin_to_forward(4)
+    nursery.start_soon(gateways.run)
+    await trio.sleep(1)
+
+    async def start():
+        with gateways.starting():
+            await trio.sleep(start_seconds)
+
+    nursery.start_soon(start)
+    machine.tables.clear()
+    flushes.send_nowait(None)
+    await trio.sleep(0.2)
+    assert machine.forwarded() is None
+    await trio.sleep(min(start_seconds, keeper.OPEN_SECONDS) - 0.1)
+    assert machine.forwarded() == ["wg0"]
+
+
+@pytest.mark.simulated
+async def test_a_standby_that_forwards_puts_the_tunnel_into_its_table_in_advance(inner, machine):
+    isolation.Isolation().begin(4)
+    assert machine.forwarded() == []
+    tunnel = Tunnel(inner, FakeStore(), TrioNodeClock(), FakeTools().run)
+
+    await tunnel.prepare()
+
+    assert machine.forwarded() == ["wg0"]
