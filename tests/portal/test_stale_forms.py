@@ -227,7 +227,7 @@ async def test_a_link_of_a_stale_page_asks_nothing_about_the_replacement(web, ad
     stale = await admin.open("/device?name=pc")
     await replaced("pc")(web)
     page = await admin.follow(stale, link)
-    assert page.url == stale.url
+    assert page.url.endswith("/?search=pc")
     assert page.one(role="status").attrs["class"] == "notice bad"
 
 

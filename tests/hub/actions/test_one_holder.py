@@ -505,9 +505,12 @@ async def test_a_former_name_never_means_the_namesake(office, way, fate):
         assert former in raised.value.hint
         assert hire in raised.value.hint
     for whose in ({"owner": "Tom"}, {"person": "Tom"}):
-        with refused("namesakes"):
+        # The merged guest's subject passes to nobody, so `owner` finds no guest who has it.
+        is_unknown = way is merged and "owner" in whose
+        reason = ("known_person" if fate else "alike") if is_unknown else "namesakes"
+        with refused(reason):
             await add(office, "phone", **whose)
-        with refused("namesakes"):
+        with refused(reason):
             await office.invite("phone", **whose)
     with refused("namesakes"):
         await assign(office, "Tom", keep_key=True)
