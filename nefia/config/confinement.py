@@ -8,7 +8,7 @@ disk.
 import os
 import pwd
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import PurePath
 from typing import TypeGuard
 
@@ -49,6 +49,17 @@ def with_development_mark(config: Config) -> Config:
 
 def is_confined(command: CommandConfig) -> bool:
     return not (command.is_in_development or landlock.why_unavailable())
+
+
+def may_be_confined(service: ServiceBase) -> bool:
+    return isinstance(service, CommandConfig)
+
+
+def is_section_confined(section: Mapping[str, object]) -> bool:
+    """Return `is_confined` for the keys of a service of any kind."""
+    if section.get("kind") != "command" or section.get("is_in_development"):
+        return False
+    return not landlock.why_unavailable()
 
 
 def failure_hint(command: CommandConfig, error: str) -> str:

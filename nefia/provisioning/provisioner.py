@@ -96,5 +96,6 @@ class Provisioner:
     def remarks(self) -> Iterator[Remark]:
         yield from self.certificates.warnings()
         yield from self.statements.warnings()
+        yield from self.receiver.notices if self.receiver else ()
         if self.receiver and self.receiver.problem and (versions := self.receiver.versions()):
             yield PushNotInstalled(versions.cluster, self.receiver.problem)

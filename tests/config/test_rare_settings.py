@@ -131,7 +131,7 @@ class TestThePrivateFile:
 class TestDataAmongTheFiles:
     def test_an_unknown_user_writes_nothing_and_a_services_group_counts(self):
         assert rules(user="a-user-of-another-machine").users == {}
-        assert rules(user="nobody", group="shop").user_among({"group:shop"}) == "nobody"
+        assert rules(user="nobody", group="shop").user_among({"group:shop"}, "/srv") == "nobody"
 
 
 def test_a_project_whose_file_is_not_pushed_loses_no_override():

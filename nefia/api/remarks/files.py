@@ -1,7 +1,7 @@
-"""The faults about a service's `files:`."""
+"""The faults and notices about a service's `files:`."""
 
 from nefia.api.fields import HIDDEN, Public
-from nefia.api.remarks.remark import Fault, MachineFault
+from nefia.api.remarks.remark import Fault, MachineFault, Notice
 
 
 class DataInFiles(MachineFault, tag="data_in_files"):
@@ -36,4 +36,29 @@ class UnpushedFilesRun(Fault, tag="unpushed_files_run"):
         "deploy with `nefia config push --file`"
     )
     service: Public[str]
+    paths: str
+
+
+class FilesLeft(Notice, tag="files_left"):
+    """A rollback has left files in a service's `files:`, since a service may have stored them."""
+
+    headline = "a rollback has left files that a service may have stored"
+    says = "a rollback has left these files, since a service may have stored them: {paths}"
+    step = (
+        "have the service store such files outside its `files:`, and move them there. If they are "
+        "code, delete them on each server. Then reload nefia"
+    )
+    paths: str
+
+
+class FilesSaved(Notice, tag="files_saved"):
+    """A rollback has deleted files that `--file` had not brought, and has kept copies of them."""
+
+    headline = "a rollback has deleted files, and kept copies"
+    says = "{directory} has copies of files that a rollback has deleted: {paths}"
+    step = (
+        "look whether a service has stored any of them. Once you need none, delete that directory "
+        "and reload nefia"
+    )
+    directory: str
     paths: str

@@ -3,7 +3,7 @@
 import grp
 import os
 import pwd
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 
 import msgspec
@@ -14,7 +14,7 @@ from nefia.config.files import databases
 from nefia.config.files.contents import pieces_of
 from nefia.config.files.places import failing_as, normal, opened, real_path
 from nefia.config.files.reading import Reader, directories_above, narrowed
-from nefia.config.files.sets import MODES, Entry, FileSet, is_copied_with, rebased
+from nefia.config.files.sets import MODES, Entry, FileSet, is_copied_with, is_within, rebased
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import require_no_keys
 
@@ -83,14 +83,21 @@ class Change(msgspec.Struct, frozen=True):
         return self.old.kind == "directory" and self.new.entry.kind == "directory"
 
 
-def changes_of(config: Config, sets: Sequence[FileSet], absent: Iterable[str]) -> list[Change]:
+def changes_of(
+    config: Config,
+    sets: Sequence[FileSet],
+    absent: Iterable[str],
+    deletable: Collection[str] | None = None,
+) -> list[Change]:
     """Return the changes that give this machine `sets`, from the top down. Raises NefiaError.
 
     The files at the `absent` paths are deleted. The caller must have refused data: see `data_in`.
+    If it names the `deletable` files of the listed directories, any others that the sets lack stay.
     """
     old: dict[str, Entry] = {}
     new: dict[str, Entry] = {}
     parents: dict[str, Entry] = {}
+    doomed: set[str] = set()
     reader = Reader()
     for each in narrowed(sets):
         require_no_keys(config, {path: it.content for path, it in each.entries.items()})
@@ -102,6 +109,9 @@ def changes_of(config: Config, sets: Sequence[FileSet], absent: Iterable[str]) -
                 old |= reader.tree(str(real), real)
                 parents |= {str(up): it for up, it in directories_above(each).items()}
             new |= _below(each, path, real)
+            doomed |= {
+                rebased(it, path, str(real)) for it in deletable or () if is_within(it, path)
+            }
             was = old.get(str(real))
             kind = new[str(real)].kind
             if was and was.kind != kind:
@@ -109,6 +119,9 @@ def changes_of(config: Config, sets: Sequence[FileSet], absent: Iterable[str]) -
                     f"{path} is a {was.kind} here, and a {kind} at its source",
                     hint="move it away",
                 )
+    if deletable is not None:
+        unnamed = [path for path in old.keys() - new.keys() - doomed if old[path].kind == "file"]
+        new |= spared(unnamed, old, new)
     for path in absent:
         with failing_as(path, "read"):
             # Of a symlink, only the link goes.
@@ -116,6 +129,24 @@ def changes_of(config: Config, sets: Sequence[FileSet], absent: Iterable[str]) -
             if not real.is_dir():
                 old |= reader.tree(str(real), real)
     return changes_between(old, with_parents(new, parents))
+
+
+def spared(
+    files: Iterable[str], old: Mapping[str, Entry], new: Mapping[str, Entry]
+) -> dict[str, Entry]:
+    """Return the entries of `old` that `new` needs in order to keep these files.
+
+    A file is left out if `new` has something else in the place of a directory above it.
+    """
+    found: dict[str, Entry] = {}
+    for path in files:
+        needed = {}
+        while path in old and path not in new:
+            needed[path] = old[path]
+            path = os.path.dirname(path)
+        if path in new and new[path].kind == "directory":
+            found |= reversed(needed.items())
+    return found
 
 
 def _below(files: FileSet, path: str, real: Path) -> dict[str, Entry]:

@@ -4,8 +4,9 @@ Three things count as data:
 
 * an SQLite database, with its journals, unless it is a part of a build (`databases`);
 * a path in `data`, `shared_data` or `accept_local_data`;
-* a directory that the `user` of a service can write, with all that is below it. A unit's User= does
-  not count: a package often gives its user the configuration, as Debian does with /etc/kea.
+* a directory that the `user` of a command or a hook can write, with all that is below it, unless
+  Landlock keeps that command out. A unit's User= does not count: a package often gives its user the
+  configuration, as Debian does with /etc/kea.
 
 `files:` never hold data. While they do, on a machine or in a version, nothing is installed.
 """
@@ -15,7 +16,7 @@ import os
 import pwd
 import shlex
 import stat
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cache, cached_property
 from itertools import chain, islice
@@ -27,19 +28,21 @@ from nefia.api.remarks.files import DataInFiles
 from nefia.base import acl
 from nefia.base.errors import InvalidConfiguration, NefiaError
 from nefia.config.compared import real_paths
+from nefia.config.confinement import is_section_confined
 from nefia.config.files.databases import holds_data, is_data
 from nefia.config.files.named import with_named_files
 from nefia.config.files.places import group_name, is_hidden, opened, resolve, user_name
 from nefia.config.files.sets import BYTECODE, MAX_DEPTH, MAX_ENTRIES, FileSet, is_within, rebased
 from nefia.config.files.stamps import remembered
 from nefia.config.schema.data import DATA_KEYS
-from nefia.config.schema.service_base import ServiceBase
+from nefia.config.schema.service_base import SCRATCH, ServiceBase
 from nefia.config.schema.top_level import Config
 
 MAX_NAMED = 10
 """The most places that are named for one path of `files:`."""
 SMALLEST_PAGE_BYTES = 512
 JOURNALS = ("-wal", "-shm", "-journal")
+_SCRATCH_PREFIXES = tuple(f"{each}/" for each in SCRATCH)
 _EVERYBODY = "other"
 _MOVE = "move it elsewhere, or list only the code in files:"
 
@@ -53,6 +56,8 @@ class DataRules:
 
     users: dict[str, frozenset[str]] = field(hash=False)
     """For each user but root, the names under which it gets rights, such as `group:www-data`."""
+    confined: frozenset[str]
+    """Those users who only run confined commands, and so can write no more than `SCRATCH`."""
     accepted: frozenset[str]
     """The real paths that are declared as data."""
     own_files: frozenset[str]
@@ -72,15 +77,20 @@ class DataRules:
     ) -> DataRules:
         """`sections` have the keys of each service. Those of a push are not validated yet."""
         users: dict[str, frozenset[str]] = {}
+        unconfined: set[str] = set()
         accepted: list[str] = []
         for each in sections:
             user, group = each.get("user"), each.get("group")
             if user and (names := frozenset(_names_of(str(user), str(group or "")))):
                 users[str(user)] = users.get(str(user), frozenset()) | names
+                if not is_section_confined(each):
+                    unconfined.add(str(user))
             for declared in map(each.get, DATA_KEYS):
                 if isinstance(declared, list | tuple):
                     accepted += map(str, declared)
-        return cls(users, real_paths(accepted), real_paths(own_files))
+        return cls(
+            users, frozenset(users.keys() - unconfined), real_paths(accepted), real_paths(own_files)
+        )
 
     def is_declared(self, path: str) -> bool:
         return f"{path}/".startswith(self._declared_prefixes) and path not in self.own_files
@@ -89,9 +99,15 @@ class DataRules:
     def _declared_prefixes(self) -> tuple[str, ...]:
         return tuple(each.removesuffix("/") + "/" for each in self.accepted)
 
-    def user_among(self, writers: Iterable[str]) -> str:
-        """Return a service's user who has one of these names, or ""."""
-        return next((user for user, names in self.users.items() if names.intersection(writers)), "")
+    def user_among(self, writers: Collection[str], directory: str) -> str:
+        """Return a service's user who can write the directory under one of these names, or ""."""
+        for user, names in self.users.items():
+            is_kept_out = user in self.confined and not f"{directory}/".startswith(
+                _SCRATCH_PREFIXES
+            )
+            if not (is_kept_out or names.isdisjoint(writers)):
+                return user
+        return ""
 
 
 def _names_of(user: str, group: str | None) -> Iterator[str]:
@@ -176,7 +192,7 @@ def _why_data(seen: _Seen, rules: DataRules) -> tuple[str, str] | None:
     if rules.is_declared(seen.path):
         cure = "list only the code in files:. If a project only reads it, mount it with :ro instead"
         return "is declared as data", cure
-    if seen.writers and (user := rules.user_among(seen.writers)):
+    if seen.writers and (user := rules.user_among(seen.writers, seen.path)):
         closing = f"chmod -R a-w {shlex.quote(seen.path)}"
         cure = f"if it holds data, {_MOVE}; if it holds only code, run {closing}"
         return f"can be written by the user {user}", cure

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from nefia.base import acl
 from nefia.base.errors import InvalidConfiguration, NefiaError, Permission, TooLarge
 from nefia.base.text import format_size, printable
+from nefia.config.confinement import may_be_confined
 from nefia.config.environment import with_usable_env_file
 from nefia.config.files.contents import Content, OnDisk, described, read_pieces
 from nefia.config.files.data import JOURNALS, DataRules, data_in
@@ -51,7 +52,6 @@ from nefia.config.files.sets import (
 )
 from nefia.config.files.stamps import described_once, remembered
 from nefia.config.schema.service_base import HIDDEN_FROM_DAEMON, ServiceBase
-from nefia.config.schema.services import CommandConfig
 from nefia.config.schema.systemd import DROP_IN_NAME
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import require_no_keys
@@ -77,7 +77,7 @@ def collect(config: Config, *, missing_ok: bool = False) -> tuple[FileSet, ...]:
 
 def _empty_set(service: ServiceBase) -> FileSet:
     user, group = service.account
-    is_validated_command = bool(service.validate) and isinstance(service, CommandConfig)
+    is_validated_command = bool(service.validate) and may_be_confined(service)
     return FileSet(
         service=service.name,
         paths=service.all_files,

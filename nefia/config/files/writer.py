@@ -52,7 +52,7 @@ lazy from nefia.config.compose.pushed import check_projects
 SOCKET = Path("/run/nefia-files.sock")
 RECORD = "files.json"
 """The last push that was installed. The name is the format's version."""
-MAX_REQUEST_BYTES = MAX_BUNDLE_BYTES + 64 * 1024
+MAX_REQUEST_BYTES = 2 * MAX_BUNDLE_BYTES + 64 * 1024
 MAX_ANSWER_BYTES = 64 * 1024
 LENGTH = struct.Struct(">I")
 SWAP = b"s"
@@ -71,6 +71,9 @@ class Request(msgspec.Struct, frozen=True):
     statement: Statement
     bundle: bytes
     is_check: bool
+    deletable: tuple[str, ...] | None = None
+    """The files that the daemon has agreed to lose. It has not seen one that a service has stored
+    since, so that one stays. The writer may believe this list, since it only spares files."""
 
 
 class Installed(msgspec.Struct, frozen=True):
@@ -112,21 +115,27 @@ class StagedFiles(Protocol):
 
 def check(config: Config, cluster_id: str, statement: Statement, data: bytes) -> None:
     """Have the file sets of a bundle checked. Raises NefiaError."""
-    _submit(config, cluster_id, statement, data, is_check=True).discard()
+    path = os.path.realpath(config.path or "")
+    _submit(config, Request(path, cluster_id, statement, data, is_check=True)).discard()
 
 
-def stage(config: Config, cluster_id: str, statement: Statement, data: bytes) -> StagedFiles:
+def stage(
+    config: Config,
+    cluster_id: str,
+    statement: Statement,
+    data: bytes,
+    deletable: tuple[str, ...] | None = None,
+) -> StagedFiles:
     """Have the file sets of a bundle checked and staged. Raises NefiaError.
 
     Repeating an installation is harmless.
     """
-    return _submit(config, cluster_id, statement, data, is_check=False)
+    path = os.path.realpath(config.path or "")
+    request = Request(path, cluster_id, statement, data, is_check=False, deletable=deletable)
+    return _submit(config, request)
 
 
-def _submit(
-    config: Config, cluster_id: str, statement: Statement, data: bytes, *, is_check: bool
-) -> StagedFiles:
-    request = Request(os.path.realpath(config.path or ""), cluster_id, statement, data, is_check)
+def _submit(config: Config, request: Request) -> StagedFiles:
     if os.environ.get("NEFIA_GUARD") == "unit":  # nefia.service sets it, also that of 0.2.0.
         return _Conversation(request)
     try:
@@ -267,7 +276,9 @@ class Writing:
         with self._locked():
             _require_not_replayed(self._push, records / RECORD)
             absent = plan.absent_files()
-            changes = writing.check(config, plan.file_sets, plan.files, absent, records)
+            changes = writing.check(
+                config, plan.file_sets, plan.files, absent, records, request.deletable
+            )
             refuse(plan.data(config))  # Only now, since a service may have stored some meanwhile.
             if request.is_check:
                 _check_projects(config, plan, changes)

@@ -54,14 +54,15 @@ def check(
     extra: Mapping[Path, File] | None = None,
     absent: Collection[str] = (),
     records: Path | None = None,
+    deletable: Collection[str] | None = None,
 ) -> list[Change]:
     """Return the changes that `install` would make. Raises NefiaError if it could not make them, or
     if a validator refuses them.
 
     The validators also see `extra`: other files that are about to be written. `records` is
-    the directory that remembers which files have passed.
+    the directory that remembers which files have passed. For `deletable`, see `changes_of`.
     """
-    changes = _writable_changes(config, sets, absent)
+    changes = _writable_changes(config, sets, absent, deletable)
     if config.cluster.may_lead and any(each.validate for each in sets):
         run_validators(sets, extra or {}, changes + _shown(extra or {}), records)
     return changes
@@ -149,11 +150,14 @@ def overwritten(config: Config, sets: Sequence[FileSet]) -> dict[str, Content]:
 
 
 def _writable_changes(
-    config: Config, sets: Sequence[FileSet], absent: Collection[str]
+    config: Config,
+    sets: Sequence[FileSet],
+    absent: Collection[str],
+    deletable: Collection[str] | None = None,
 ) -> list[Change]:
     if not config.cluster.may_lead:
         return []
-    changes = changes_of(config, sets, absent)
+    changes = changes_of(config, sets, absent, deletable)
     for path in (Path(change.path) for change in changes):
         if not os.access(path.parent, os.W_OK):
             raise ReadOnly(f"{path} cannot be written, since {path.parent} is read-only")

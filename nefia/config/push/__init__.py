@@ -9,6 +9,7 @@
 * `bodies` keeps the contents of large bundles, which are never held in memory.
 * `history` names, verifies and prunes the kept versions.
 * `installation` puts those steps together, and keeps what they overwrite.
+* `uploads` keeps a rollback from destroying what a service has stored among its files.
 * `amendments` does the same for a version that replaces one file, and overwrites nothing else.
 * `loaded` remembers what the services have read, which the operator may have edited since.
 

@@ -77,6 +77,8 @@ class Bundle(msgspec.Struct, frozen=True):
     """What the services name in `files:`."""
     origin: Origin | UnsetType = UNSET
     amendment: Amendment | UnsetType = UNSET
+    built: tuple[str, ...] = ()
+    """The paths whose content `--file` has brought. nefia 0.11.0 neither writes nor reads this."""
 
     @property
     def rollback_of(self) -> str:

@@ -25,6 +25,7 @@ from nefia.config.push.changes import describe
 from nefia.config.push.history import History
 from nefia.config.push.plan import PushPlan
 from nefia.config.push.store import Version
+from nefia.config.push.uploads import Uploads
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import current_text
 from nefia.state.records import Statement
@@ -37,7 +38,14 @@ class Installation:
     """
 
     def __init__(
-        self, config: Config, history: History, statement: Statement, data: bytes, now_s: int
+        self,
+        config: Config,
+        history: History,
+        statement: Statement,
+        data: bytes,
+        now_s: int,
+        *,
+        is_leader: bool,
     ) -> None:
         self.config = config
         self.version = Version(statement.version, statement.body)
@@ -53,6 +61,7 @@ class Installation:
         self._statement = statement
         self._data = data
         self._now_s = now_s
+        self._is_leader = is_leader
         self._staged: _Staged | None = None
 
     def stage(self) -> None:
@@ -72,16 +81,21 @@ class Installation:
         writes = plan.writes(config)
         plan.validate(config)
         refuse(plan.data(config))
+        found = entries_at(config, plan)
+        uploads = Uploads.of(config, self._history, plan, found, is_leader=self._is_leader)
+        plan = uploads.added_to(plan)
         keep_overwritten(config, self._history, plan, self.version, self._now_s)
-        found = _entries_at(config, plan)
+        uploads.keep(config, self.version.number)
         self._note_changes(plan, found, writes)
         store.stage(self.version, writes)
         self._staged = _Staged(text, plan, found)
         if plan.file_sets:
             with ExitStack() as undo:
                 undo.callback(self.discard)
-                cluster_id = self._history.cluster_id
-                self._staged.sets = writer.stage(config, cluster_id, self._statement, self._data)
+                deletable = tuple(found.keys() - entries_of(plan.file_sets).keys())
+                self._staged.sets = writer.stage(
+                    config, self._history.cluster_id, self._statement, self._data, deletable
+                )
                 undo.pop_all()
         if text != current_text(config):  # The validators take their time.
             self.discard()
@@ -102,7 +116,7 @@ class Installation:
         staged = self._staged
         if staged is None or staged.text != current_text(self.config):
             return False
-        return staged.found == _entries_at(self.config, staged.plan)
+        return staged.found == entries_at(self.config, staged.plan)
 
     def swap(self) -> None:
         """Put the files in place. If the error's `changed` is False, all old files stay."""
@@ -141,7 +155,7 @@ class _Staged:
     sets: writer.StagedFiles | None = None
 
 
-def _entries_at(config: Config, plan: PushPlan) -> dict[str, Entry]:
+def entries_at(config: Config, plan: PushPlan) -> dict[str, Entry]:
     """Return what this node has at the paths that the plan would write or delete."""
     paths = [path for each in plan.file_sets for path in each.paths if path in each.entries]
     sets = [FileSet("", (*dict.fromkeys([*paths, *plan.absent_files()]),), {})]

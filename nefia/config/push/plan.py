@@ -73,6 +73,9 @@ class PushPlan:
     """What the services name in `files:`. Only the root writer installs these."""
     directory: Path = Path()
     """The directory against which relative paths in `text` are resolved."""
+    built: tuple[str, ...] = ()
+    """The paths whose content `--file` has brought."""
+    is_rollback: bool = False
 
     @classmethod
     def of(cls, config: Config, bundle: Bundle) -> PushPlan:
@@ -97,7 +100,6 @@ class PushPlan:
             sets = reading.narrowed(sets)
         try:
             text = with_services_of(current_text(config), services)
-            return cls(text, files, bundle.mode, sets, directory_of(config))
         except YAMLError, ValueError, TypeError, AttributeError, LookupError, RecursionError:
             # The parser's own message would quote a line, which may hold a secret.
             _load(config, config.path)
@@ -105,6 +107,9 @@ class PushPlan:
                 f"the services cannot be merged into {config.path}",
                 hint="use no YAML anchors across the boundary of services:",
             ) from None
+        built = tuple(there.sub(lambda _: here, path, count=1) for path in bundle.built)
+        is_rollback = bool(bundle.rollback_of)
+        return cls(text, files, bundle.mode, sets, directory_of(config), built, is_rollback)
 
     @classmethod
     def present(cls, config: Config, like: PushPlan | None = None) -> PushPlan:

@@ -17,6 +17,7 @@ import structlog
 import trio
 from attrs import evolve
 
+from nefia.api.remarks import Remark
 from nefia.api.status import ConfigVersions
 from nefia.base.errors import (
     Conflict,
@@ -29,11 +30,16 @@ from nefia.base.text import printable
 from nefia.config import Config
 from nefia.config.files import writer
 from nefia.config.files.data import MAX_NAMED, refuse
-from nefia.config.push import amendments, local_changes, uncopied
+from nefia.config.push import amendments, local_changes, uncopied, uploads
 from nefia.config.push.bundle import KIND, Bundle, check_audience
 from nefia.config.push.changes import describe
 from nefia.config.push.draft import data_after_rollback
-from nefia.config.push.installation import Installation, left_out_by_rollback, stored_plan
+from nefia.config.push.installation import (
+    Installation,
+    entries_at,
+    left_out_by_rollback,
+    stored_plan,
+)
 from nefia.config.push.loaded import Loaded
 from nefia.config.push.plan import PushPlan
 from nefia.config.push.store import Version
@@ -67,6 +73,7 @@ from nefia.provisioning.statements import Statements
 from nefia.state.records import Statement
 from nefia.tls.operator_key import require_signed
 
+MAX_WARNING_CHARACTERS = 2000
 FIRST_RETRY_SECONDS = 0.25
 MAX_RETRY_SECONDS = 5.0
 AWAIT_SECONDS = 15.0
@@ -122,6 +129,8 @@ class Receiver:
         self._installer: Installer | None = None
         self._has_started = False
         self.loaded = Loaded()
+        self.notices: list[Remark] = []
+        """They name the files that rollbacks have left or saved, as of the last reload."""
         self.collector = Collector(
             outside, node, self.bundles, lambda: self.in_force, partial(statements.accepted, KIND)
         )
@@ -188,6 +197,7 @@ class Receiver:
         with suppress(NefiaError):
             if self._node().may_lead:
                 await self.bundles.on_disk(self.loaded.note, self._config(), is_pushed)
+                self.notices = await self.bundles.on_disk(uploads.remarks, self._config())
 
     async def _update_record(self, node: Node) -> None:
         """Correct what an earlier cluster or nefia 0.2.0 has left in the store."""
@@ -270,7 +280,9 @@ class Receiver:
         files = await on_disk(self._amended_files, data)
         if files is None:
             assert self._installer is not None
-            installation = Installation(self._config(), history, statement, data, now_s)
+            installation = Installation(
+                self._config(), history, statement, data, now_s, is_leader=self._node().leads
+            )
             superseded = partial(self._until_superseded, statement)
             if not await self._installer.install(installation, superseded):
                 return
@@ -379,9 +391,18 @@ class Receiver:
             is_missing = any(each.endswith("does not exist") for each in obstacles)
             hint = "create it there, or name it in the service's files: to have it copied"
             raise InvalidConfiguration("\n".join(obstacles), hint=hint if is_missing else "")
+        found = entries_at(config, plan)
+        stored = uploads.Uploads.of(
+            config, self.bundles.history(), plan, found, is_leader=self._node().leads
+        )
+        plan = stored.added_to(plan)
         lines = describe(present, plan)
         if lines:
+            lines[:0] = (
+                printable(each, MAX_WARNING_CHARACTERS) for each in stored.warnings(config)
+            )
             undone = self._undone(config, present, plan, is_leader)
+            undone = [each for each in undone if each not in stored.known]
             lines += (messages.UNDONE + printable(each) for each in undone[:MAX_NAMED])
             left = local_changes.left_behind(config.services, plan)
             lines += dict.fromkeys(messages.LEFT + path for path in left)
