@@ -58,6 +58,7 @@ from nefia.cli.paging import all_pages
 lazy from nefia.api.status import Status
 lazy from nefia.cli.feature_parts import command_parts
 lazy from nefia.cli.formats import to_yaml
+lazy from nefia.cli.snapshot.commands_of_hosts import about_commands
 lazy from nefia.cli.snapshot.key_changes import changes
 lazy from nefia.client.admin_client import Answer
 lazy from nefia.state.commands.cluster import VpnInRestore
@@ -273,6 +274,8 @@ def restore(
     differences = changes(file, present)
     for sentence in differences:
         tell(f"  {sentence}")
+    for sentence in about_commands(summary):
+        tell(sentence)
     tell(_about_fill(summary) if vpn == "fill" else VPN_STAYS)
     tell("The services would restart, which interrupts the VPN for a moment.")
     if status.services:

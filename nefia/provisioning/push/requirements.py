@@ -32,7 +32,7 @@ from nefia.services.systemd_units import why_cannot_run
 from nefia.services.virtual_ip import placement
 from nefia.services.virtual_ip.interfaces import missing_interfaces
 from nefia.state.cluster.data import Layout, left_behind, record_of
-from nefia.state.queue.index import is_scheduled
+from nefia.state.queue.facts import is_scheduled
 
 
 def new_obstacles(

@@ -18,7 +18,7 @@ from sortedcontainers import SortedList
 
 from nefia.state import footprint
 from nefia.state.commands import DEFAULT_QUEUE, NO_HOST, OWN_QUEUE_PREFIX, NewTask
-from nefia.state.queue.facts import is_scheduled as is_scheduled
+from nefia.state.queue.facts import is_scheduled
 from nefia.state.queue.senders import Senders, is_key_of_a_sender
 from nefia.state.records import Period, QueueRates, Task, TaskState
 from nefia.state.tables import Table
