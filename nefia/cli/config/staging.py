@@ -74,7 +74,7 @@ def staged_bundle(config: Config, sources: Mapping[str, str], *, force: bool) ->
         command = (*module_command(__name__), msgspec.json.encode(job).decode())
         code, output = run_in_view(command, {}, changes, seconds=PACK_SECONDS)
         if code == 0:
-            return Bundle.decode(result.read_bytes())
+            return replace(Bundle.decode(result.read_bytes()), built=tuple(sorted(sources)))
         if code == REFUSED:
             raise NefiaError.from_json(msgspec.json.decode(result.read_bytes()))
     why = output.decode(errors="replace").strip().rpartition("\n")[2] or "it took too long"
