@@ -1,6 +1,7 @@
 """Sessions for developers: `nox -l` lists them, `nox -s lint -- --fix` passes arguments on."""
 
 import sys
+from pathlib import Path
 
 import nox
 
@@ -12,6 +13,7 @@ nox.options.sessions = ["lint", "types"]
 PYPROJECT = nox.project.load_toml("pyproject.toml")
 USERS_LOCK = "packaging/requirements.txt"
 LOCK = "packaging/development.txt"
+FETCHERS_LOCK = "packaging/rattler.txt"
 
 
 def install(session: nox.Session, group: str) -> None:
@@ -85,6 +87,12 @@ def lock(session: nox.Session) -> None:
     groups = [f"--group={name}" for name in PYPROJECT["dependency-groups"]]
     shared = f"--constraints={USERS_LOCK}"
     session.run(*compile_lock, *common, *groups, shared, f"--output-file={LOCK}", env=by)
+    # scripts/python.sh installs this for the machine's own, older Python.
+    wanted = Path(session.create_tmp(), "rattler.in")
+    wanted.write_text("py-rattler\n")
+    older = ("--universal", "--python-version=3.10", "--no-annotate", "--generate-hashes")
+    same = (f"--constraints={LOCK}", f"--output-file={FETCHERS_LOCK}")
+    session.run("uv", "pip", "compile", "--quiet", wanted, *older, *same, env=by)
     if "--upgrade" in session.posargs:
         session.install("--constraint", LOCK, "py-rattler")
         session.run("python", "-m", "tools.conda_python", "lock")

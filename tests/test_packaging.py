@@ -158,8 +158,12 @@ def test_every_installation_builds_with_the_locked_hatchling() -> None:
     assert f"hatchling=={pins(DEVELOPMENT_LOCK)['hatchling']}" == BUILD_TOOL
 
 
+def test_the_scripts_fetch_python_with_the_tested_rattler() -> None:
+    assert pins(PACKAGING / "rattler.txt") == {"py-rattler": pins(DEVELOPMENT_LOCK)["py-rattler"]}
+
+
 def test_no_lock_names_an_index() -> None:
-    for lock in (LOCK, DEVELOPMENT_LOCK):
+    for lock in (LOCK, DEVELOPMENT_LOCK, PACKAGING / "rattler.txt", PACKAGING / "python.txt"):
         assert not re.search("://|--index|--find-links", lock.read_text())
 
 

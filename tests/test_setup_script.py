@@ -9,13 +9,16 @@ import pytest
 from tests import ROOT
 
 TOO_OLD = "exit 1"
-WITHOUT_VENV = 'case "$2" in *ensurepip*) exit 1; esac'
-FIT = '[ "$1" = -c ] && echo "$0" || { echo "chosen: ${0##*/}" >&2; exit 1; }'
+WITHOUT_VENV = 'case "$3" in *ensurepip*) exit 1; esac'
+FIT = '[ "$2" = -c ] && echo "$0" || { echo "chosen: ${0##*/}" >&2; exit 1; }'
 """It passes the script's checks, and then stops it before anything is installed."""
+DEBIANS = f'case "$3" in *"(3, 15)"*) exit 1; esac; {FIT}'
+"""It is too old for nefia, and new enough to fetch another."""
+FETCHING = "Fetching Python 3.15"
 
 
 def said_by_setup(directory: Path, pythons: dict[str, str], **variables: str) -> str:
-    for tool in ("cat", "cmp", "dirname"):
+    for tool in ("cat", "cmp", "dirname", "mkdir", "rm", "rmdir"):
         (directory / tool).symlink_to(shutil.which(tool))
     for name, text in pythons.items():
         python = directory / name
@@ -34,9 +37,12 @@ def said_by_setup(directory: Path, pythons: dict[str, str], **variables: str) ->
         ({"python3": FIT}, "chosen: python3\n"),
         ({"python3": FIT, "python3.15": FIT}, "chosen: python3.15\n"),
         ({"python3": FIT, "python3.15": TOO_OLD}, "chosen: python3\n"),
-        ({"python3": TOO_OLD}, "PYTHON=/path/to/python3.15"),
-        ({}, "PYTHON=/path/to/python3.15"),
-        ({"python3": WITHOUT_VENV}, "apt install python3-venv"),
+        ({"python3": DEBIANS}, FETCHING),
+        ({"python3": DEBIANS, "python3.15": WITHOUT_VENV}, FETCHING),
+        ({"python3": TOO_OLD, "python3.12": DEBIANS}, "chosen: python3.12\n"),
+        ({"python3": TOO_OLD}, "Python 3.10 or newer"),
+        ({}, "Python 3.10 or newer"),
+        ({"python3": WITHOUT_VENV}, "apt-get install python3-venv"),
         ({"python3": FIT, "venv/bin/python": TOO_OLD}, "Remove that directory"),
         ({"venv/bin/nefia": "", "venv/bin/python": TOO_OLD}, "Remove that directory"),
     ],
@@ -50,3 +56,9 @@ def test_it_finds_a_python_or_says_what_to_do(
 def test_it_takes_no_other_python_than_the_named_one(tmp_path: Path) -> None:
     said = said_by_setup(tmp_path, {"python3": FIT, "python3.9": TOO_OLD}, PYTHON="python3.9")
     assert "python3.9 is not" in said
+
+
+def test_a_failed_download_leaves_nothing(tmp_path: Path) -> None:
+    half_done = f'[ "$3" != venv ] || mkdir -p "$4/bin"; {DEBIANS}'
+    assert "could not be fetched" in said_by_setup(tmp_path, {"python3": half_done})
+    assert not (tmp_path / "venv").exists()

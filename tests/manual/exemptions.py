@@ -58,7 +58,7 @@ DEVELOPER_COMMANDS = (
 
 SYSTEM_COMMANDS = (
     "apt-get install ./nefia_",
-    "apt-get install iproute2",
+    "apt-get install mmdebstrap",
     "nefia setup",
     "nefia cluster join 10.99.0.1:9750 --start",
     "PIPX_BIN_DIR=",

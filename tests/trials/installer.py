@@ -13,7 +13,9 @@ from tests.manual.pages import blocks, commands
 from tests.packaged import BUILD_TOOL, LOCK
 from tools.debian_package import ROOT
 
-PREREQUISITES, INSTALL = (command for command, _ in commands(blocks("docs/start/install.md")[0]))
+[(INSTALL, _)] = commands(blocks("docs/start/install.md")[0])
+PREREQUISITES = "apt-get install iproute2 wireguard-tools dnsmasq-base"
+"""The script installs these itself, but the lab needs wireguard-go beside them."""
 CHECKOUT = "root/my nefia"
 
 

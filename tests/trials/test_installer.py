@@ -63,20 +63,18 @@ def install(machine: NspawnMachine) -> None:
 
 def test_a_refusal_names_its_cause_and_changes_nothing(debian_site: Site):
     machine = debian_site.add_machine()
-    for link in python.LINKS:
-        machine.run("rm", f"/{link}")
     before = installed(machine.root)
-    told = machine.type(SCRIPT, fails=True)
-    assert "PYTHON=" in told
-    assert "Debian package" in told
-    assert "wireguard-tools" in told
+    too_old = f"export PYTHON=false && {SCRIPT}"
+    assert "PYTHON=" in machine.type(too_old, fails=True)
+    machine.type("mv /usr/bin/apt-get /usr/sbin/useradd /root")
+    assert "lacks the packages passwd" in machine.type(SCRIPT, fails=True)
     bracketed = f"cd && ln -s '/{CHECKOUT}' 'nefia[1]' && 'nefia[1]'/{INSTALL}"
     assert "Rename the checkout" in machine.type(bracketed, fails=True)
     machine.write("root/package/DEBIAN/control", EMPTY_PACKAGE)
     machine.type("cd && dpkg-deb --build package && dpkg -i package.deb")
     assert "apt-get remove nefia" in machine.type(SCRIPT, fails=True)
     machine.type("dpkg --remove nefia")
-    assert "apt-get remove nefia" not in machine.type(SCRIPT, fails=True)
+    assert "apt-get remove nefia" not in machine.type(too_old, fails=True)
     assert installed(machine.root) == before
 
 

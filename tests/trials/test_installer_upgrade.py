@@ -1,31 +1,43 @@
-"""scripts/install upgrades a cluster that 0.10.0's script has installed on Debian 12's own Python.
+"""scripts/install upgrades a cluster that 0.11.0's script has installed on the operator's Python.
 
-It needs a package index.
+It needs the package registries.
 """
 
-import subprocess
-import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from nefia import __version__
 from tests.lab.first_hub import APT_OPTIONS
 from tests.lab.machines import python
 from tests.lab.machines.images import scratch
 from tests.lab.machines.nspawn import NspawnMachine, nspawn
-from tests.lab.procedures import MANUAL, YAML, edit, first_config, form_cluster
+from tests.lab.procedures import MANUAL, YAML, first_config, form_cluster
 from tests.lab.site import Site
 from tests.lab.watches import changes_go_on, elections
 from tests.releases.installed import export
-from tests.trials.installer import SCRIPT, download, image_with_checkout, installed, script_in
+from tests.trials.bare_machines import add_own_cas
+from tests.trials.installer import (
+    CHECKOUT,
+    INSTALL,
+    PREREQUISITES,
+    SCRIPT,
+    download,
+    image_with_checkout,
+    script_in,
+)
+from tests.trials.package_proxy import PackageProxy
 from tests.trials.package_steps import invocations
 
-RELEASE = "c0ae07d"
+pytestmark = pytest.mark.timeout(3600)
+
+RELEASE = "3e5d72076"
 OLD_CHECKOUT = "root/old"
-OLD_PREREQUISITES = "apt-get install python3-venv iproute2 wireguard-tools dnsmasq-base"
-WITH_PYTHON = f"export PYTHON={python.PYTHON} && {SCRIPT}"
-SERVICES = "services:\n  - {name: ledger, kind: systemd, unit: ledger.service}\n"
+SERVICES = """\
+services:
+  - {name: ledger, kind: systemd, unit: ledger.service, accept_local_data: []}
+"""
 PROGRAM = """\
 import sys, threading, nefia
 client = nefia.Client()
@@ -42,14 +54,12 @@ print(*sys.version_info[:2], nefia.__version__, task.result)
 def site(debian: str, timeouts) -> Iterator[Site]:
     with scratch() as directory:
         files = directory / "files"
-        image = image_with_checkout("bookworm", files, OLD_PREREQUISITES)
+        image = image_with_checkout(debian, files, f"{PREREQUISITES} ca-certificates")
+        add_own_cas(files)
         for link in python.LINKS:
             (files / link).unlink()
         lock = export(RELEASE, files / OLD_CHECKOUT) / "packaging/requirements.txt"
-        # pip would judge the lock's markers by its own Python.
-        uv = (sys.executable, "-m", "uv", "pip", "compile", "--quiet", "--python-version=3.11")
-        pins = subprocess.check_output([*uv, "--no-header", "--no-annotate", lock], text=True)
-        download(files, "--no-deps", "--only-binary=:all:", "--python-version=3.11", *pins.split())
+        download(files, "--no-deps", "--requirement", lock)
         with scratch() as disks, Site(disks, nspawn(image), network=MANUAL) as site:
             with ThreadPoolExecutor(2) as pool:
                 list(pool.map(install_the_release, site.machines))
@@ -59,8 +69,8 @@ def site(debian: str, timeouts) -> Iterator[Site]:
 
 
 def install_the_release(machine: NspawnMachine) -> None:
-    machine.type(f"{OLD_PREREQUISITES} {APT_OPTIONS}")
-    machine.type(script_in(OLD_CHECKOUT))
+    machine.type(f"{PREREQUISITES} ca-certificates {APT_OPTIONS}")
+    machine.type(f"export PYTHON={python.PYTHON} && {script_in(OLD_CHECKOUT)}")
     machine.write("etc/systemd/system/ledger.service", "[Service]\nExecStart=sleep infinity\n")
     # This stands for the environment of a user's program, which an upgrade leaves alone.
     machine.type("cp -a /usr/local/lib/nefia/current/ /root/app")
@@ -71,25 +81,20 @@ def run_program(machine: NspawnMachine) -> str:
     return machine.type("/root/app/bin/python /root/program.py").splitlines()[-1]
 
 
-def test_each_refusal_has_its_step_and_old_programs_go_on(site: Site):
+def interpreter_of(machine: NspawnMachine) -> str:
+    return machine.type("realpath /usr/local/lib/nefia/current/bin/python").strip()
+
+
+def test_the_machines_keep_their_python_and_old_programs_go_on(site: Site):
     leader = site.healthy()
-    standby = site.others(leader)[0]
-    assert run_program(standby) == "3 11 0.10.0 1"
+    assert run_program(site.others(leader)[0]) == "3 15 0.11.0 1"
     started = invocations(site)
-    files = installed(standby.root)
-
-    assert "PYTHON=" in standby.type(SCRIPT, fails=True)
-    assert "accept_local_data" in standby.type(WITH_PYTHON, fails=True)
-    assert installed(standby.root) == files
-    assert invocations(site) == started
-
-    edit(leader, "{name: ledger,", "{name: ledger, accept_local_data: [],")
-    leader.type("nefia config push --yes")
-    leader = site.healthy()
     before = elections(site)
+
     with changes_go_on(site):
         for machine in (*site.others(leader), leader):
-            machine.type(WITH_PYTHON)
+            assert __version__ in machine.type(SCRIPT)
+            assert interpreter_of(machine) == python.PYTHON
             site.healthy()
 
     assert not started & invocations(site), "an old daemon or guard still runs"
@@ -97,5 +102,13 @@ def test_each_refusal_has_its_step_and_old_programs_go_on(site: Site):
     assert ["transferred the leadership" in cause for cause in causes] == [True], causes
     new = site.healthy()
     new.run("systemctl", "is-active", "ledger")
-    assert run_program(new) == "3 11 0.10.0 4"
-    assert run_program(site.others(new)[0]) == "3 11 0.10.0 9"
+    assert run_program(new) == "3 15 0.11.0 4"
+    assert run_program(site.others(new)[0]) == "3 15 0.11.0 9"
+
+    # A machine that has lost its Python gets a fetched one.
+    standby = site.others(new)[0]
+    standby.type(f"rm {python.PYTHON}")
+    proxy = site.add(PackageProxy(standby))
+    standby.type(f"{proxy.export} && cd '/{CHECKOUT}' && {INSTALL}")
+    assert interpreter_of(standby).startswith("/usr/local/lib/nefia/version-")
+    site.healthy()
