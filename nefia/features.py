@@ -58,11 +58,12 @@ def _load_hub() -> DaemonPart:
 
 _HUB = Feature(
     "nefia.cli.hub",
-    ("setup", "tunnel", "portal", "person"),
+    ("tunnel", "portal", "person"),
     in_daemon=Loader(_needs_hub, _load_hub),
     in_commands="nefia.cli.hub.feature:HubInCommands",
 )
 FEATURES = {
+    "setup": Feature("nefia.cli", ("setup",)),
     "cluster": Feature("nefia.cli", ("cluster", "cert", "config", "service", "data", "watch")),
     "backups": Feature("nefia.cli", ("backup", "restore", "snapshot")),
     "queue": Feature("nefia.cli", ("queue", "session", "event")),

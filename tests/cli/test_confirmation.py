@@ -46,8 +46,8 @@ OWN_QUESTIONS = [
 OFFERS = {
     "cli/alerts.py",
     "cli/hub/setup/questions.py",
-    "cli/hub/setup/steps.py",
     "cli/hub/tunnel/dns.py",
+    "cli/setup/steps.py",
 }
 
 

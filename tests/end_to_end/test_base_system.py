@@ -42,6 +42,7 @@ def test_a_cluster_runs_without_the_hub(workdir, python):
         commands = old.ok("--help")
         assert "queue" in commands
         assert "Manage the VPN" not in commands
+        assert "--no-vpn" in old.ok("setup", "--help")
         old.ok("config", "check")
         old.call("queue_push", payload="saved")
         old.ok("snapshot", "save", snapshot)

@@ -53,13 +53,14 @@ def answer_setup(
 ) -> str:
     """Run the guided command with the answers that a page shows, and return what it has printed."""
     lines = shown.replace("Let's Encrypt", company.pebble.url).splitlines()
-    dialogue = [f"{line} ".rsplit(": ", 1) for line in lines]
-    told = _converse(machine, f"{command} {company.ca_options}", dialogue)
+    # The options for the lab's CA are a hub's, and so answer the question about a VPN.
+    dialogue = [f"{line} ".rsplit(": ", 1) for line in lines if "WireGuard VPN?" not in line]
+    told = converse(machine, f"{command} {company.ca_options}", dialogue)
     assert not re.search(r"warning\b", told), "setup has warned"
     return told
 
 
-def _converse(machine: Machine, command: str, dialogue: list[list[str]]) -> str:
+def converse(machine: Machine, command: str, dialogue: list[list[str]]) -> str:
     """Run a command on a terminal, and type each answer once its question is shown."""
     print(f"{machine}# {command}")
     argv = (*machine.prefix, "sh", "-c", f"exec {command}")

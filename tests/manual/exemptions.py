@@ -25,6 +25,7 @@ FILES = {
     "upgrade.sh": "tests/trials/package_steps.py",
     "docs/operate/addresses.md": "tests/trials/scenarios/test_addresses.py",
     "docs/guides/files.md": "tests/manual/test_systemd_unit.py",
+    "docs/start/virtual-ip.md": "tests/trials/test_first_cluster.py",
     "docs/start/first-hub.md": "tests/lab/first_hub.py",
     "docs/start/containers.md": "tests/trials/containers.py",
     "docs/start/from-wg-easy.md": "tests/trials/test_from_wg_easy.py",

@@ -1,14 +1,21 @@
 """What the hub adds to the commands of the base system. Each command loads only its own share."""
 
+from collections.abc import Callable, Mapping
+from typing import Any
+
 from nefia.api.cluster import GetMembers
 from nefia.base.errors import NefiaError
-from nefia.cli.feature_parts import ClientTest, CommandPart
+from nefia.cli.feature_parts import ClientTest, CommandPart, Purpose
 from nefia.cli.framework import Setup
 from nefia.cli.output import note
 lazy from nefia.cli.hub.forwarding_steps import forwarding_steps
 lazy from nefia.cli.hub.probe import try_test
+lazy from nefia.cli.hub.setup.options import OPTIONS
+lazy from nefia.cli.hub.setup.questions import HubAnswers
+lazy from nefia.cli.hub.setup.steps import Hub
 lazy from nefia.cli.hub.tunnel.policy_file import document
 lazy from nefia.cli.hub.upgrade_notes import notes_on_vpn
+lazy from nefia.cli.setup.questions import Answers
 lazy from nefia.config import Config
 lazy from nefia.hub.access.edits import shown
 lazy from nefia.hub.link.joining import require_free_links
@@ -36,3 +43,11 @@ class HubInCommands(CommandPart):
 
     def policy_document(self, policy: AccessPolicy) -> dict[str, object]:
         return document(shown(policy))
+
+    def with_setup_options[F: Callable[..., Any]](self, function: F) -> F:
+        for option in reversed(OPTIONS):
+            function = option(function)
+        return function
+
+    def setup_purpose(self, setup: Setup, answers: Answers, values: Mapping[str, Any]) -> Purpose:
+        return Hub(setup, HubAnswers.extending(answers, values))

@@ -8,7 +8,7 @@ import pytest
 from nefia.base.errors import ServiceFailed
 from nefia.cli import units
 from nefia.cli.hub import tunnel_init
-from nefia.cli.hub.setup import network
+from nefia.cli.setup import network
 from tests.cli.fake_daemon import run
 
 OPTIONS = {

@@ -129,7 +129,7 @@ def test_setup_restricts_only_a_new_hub(monkeypatch, is_new_hub, had_routes, rou
         client = SimpleNamespace(routes=routes, dns=None)
         return Mock(networks=["10.77.0.0/24"], defaults=Mock(client=client))
 
-    stub(monkeypatch, steps, "_run", "send")
+    stub(monkeypatch, steps, "run", "send")
     monkeypatch.setattr(steps, "describe_hub", Mock(side_effect=[hub(had_routes), hub(routes)]))
     setup = Mock(call=lambda _: Mock(is_new_hub=is_new_hub))
     answers = Mock(source=None, route=None, dns=None, routes=lambda: routes)

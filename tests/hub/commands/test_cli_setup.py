@@ -4,9 +4,9 @@ import shlex
 
 import pytest
 
-from nefia.cli.hub.setup import questions
-from nefia.cli.hub.setup.steps import further_nodes
 from nefia.cli.hub.tunnel.options import parse_routes
+from nefia.cli.setup import questions
+from nefia.cli.setup.steps import further_nodes
 from nefia.config import load
 from tests.hub.commands.new_machine import OPTIONS, STOPPED, Machine
 from tests.hub.commands.new_machine import machine as machine

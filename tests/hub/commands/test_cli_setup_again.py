@@ -1,7 +1,7 @@
 """`nefia setup` continues on a machine whose files are written."""
 
 from nefia.cli import units
-from nefia.cli.hub.setup import questions
+from nefia.cli.setup import questions
 from tests.cli.fake_daemon import FakeDaemon
 from tests.hub.commands.answers import HUB
 from tests.hub.commands.new_machine import (

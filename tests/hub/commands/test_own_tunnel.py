@@ -19,7 +19,7 @@ pytestmark = pytest.mark.release
 
 def test_setup_takes_a_free_name_and_port(machine, monkeypatch, tmp_path):
     """wg0 is up, and wg1 is down but has a file."""
-    monkeypatch.setattr("nefia.cli.hub.setup.network.link_exists", "wg0".__eq__)
+    monkeypatch.setattr("nefia.cli.hub.setup.free_places.link_exists", "wg0".__eq__)
     monkeypatch.setattr(tunnel_init, "DIRECTORY", tmp_path)
     (tmp_path / "wg1.conf").write_text("mine")
     with socket.socket(type=socket.SOCK_DGRAM) as own:

@@ -6,7 +6,7 @@ from ipaddress import ip_interface
 import pytest
 
 from nefia.cli.hub import tunnel_init
-from nefia.cli.hub.setup import network
+from nefia.cli.setup import network
 from nefia.config import load
 from nefia.config.tunnel.wg_quick import read_tunnel_file
 from tests.hub.commands.new_machine import OPTIONS, STOPPED

@@ -3,7 +3,7 @@
 from ipaddress import ip_interface
 
 from nefia.cli.hub import tunnel_init
-from nefia.cli.hub.setup import network
+from nefia.cli.setup import network
 from nefia.config import load
 from tests.hub.commands.new_machine import OPTIONS, STOPPED
 from tests.hub.commands.new_machine import machine as machine

@@ -1,40 +1,35 @@
-"""The options of `nefia setup`, and the questions for those that were left out."""
+"""The options that `nefia setup` has for a hub, and the questions for those that were left out."""
 
 import re
-import sys
-from collections.abc import Callable
+from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
 
 import click
-from attrs import define
+from attrs import asdict, define
 
 from nefia.api.hub.dns import MAX_ADDRESSES, parse_ip
 from nefia.base.errors import InvalidArgument
-from nefia.base.text import format_address, ip_of, is_public, parse_address, quoted
+from nefia.base.text import format_address, ip_of, parse_address, quoted
 from nefia.cli.hub import tunnel_init
 from nefia.cli.hub.new_tunnel import DEFAULT_ADDRESSES
-from nefia.cli.hub.setup import network
+from nefia.cli.hub.setup import free_places
 from nefia.cli.hub.tunnel.options import parse_routes
 from nefia.cli.hub.tunnel_init import FIRST_NAME, FIRST_PORT
 from nefia.cli.output import note
+from nefia.cli.setup import network
+from nefia.cli.setup.questions import RAFT_PORT, Answers, flag
 from nefia.config.tunnel.client_routes import is_within
 lazy from nefia.hub import wg_easy
 lazy from nefia.hub.dns import dnsmasq, port
 
-RAFT_PORT = 9700
 _TUNNEL_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}")
 
 
-def has_terminal() -> bool:
-    return sys.stdin.isatty()
-
-
 @define(kw_only=True)
-class Answers:
-    """The command's options. Each method asks for what one step needs, and checks it."""
+class HubAnswers(Answers):
+    """The command's options for a hub. Each method asks for what one step needs, and checks it."""
 
-    address: str | None
-    virtual_ip: str | None
     network: str | None
     tunnel: str | None
     port: int | None
@@ -52,27 +47,14 @@ class Answers:
     source: Path | None
     env: Path | None
     variables: tuple[str, ...]
-    node_id: str | None
-    invite: tuple[str, ...] | None
     admin: str | None
-    yes: bool
 
-    @property
-    def may_ask(self) -> bool:
-        return not self.yes and has_terminal()
+    @classmethod
+    def extending(cls, answers: Answers, values: Mapping[str, Any]) -> HubAnswers:
+        return cls(**asdict(answers, recurse=False), **values)
 
-    def cluster_section(self) -> dict[str, object]:
-        proposed = next((str(each.ip) for each in network.own_addresses()), None)
-        if not self.may_ask:
-            self.address = self.address or proposed
-        own = self._get("address", "This machine's address", network.parse_own_address, proposed)
-        address = format_address(str(own.ip), RAFT_PORT)
-        places = {"bind_addr": address, "advertise_addr": address}
-        section = {"enabled": True, "node_id": self.node_id or "node-1", **places}
-        if is_public(str(own.ip)):
-            # The file has to be valid until `cluster init --tls` turns this on, before any start.
-            section["tls_enabled"] = False
-        return section
+    def why_missing(self, name: str) -> str:
+        return f"{flag(name)} is missing. For a cluster without a VPN, give --no-vpn."
 
     def tunnel_options(self) -> list[str]:
         """Return the arguments for `nefia tunnel init`."""
@@ -80,7 +62,7 @@ class Answers:
         if self.port:
             _require_free_port(self.port)
         question = "The virtual IP, a free address in the same network"
-        virtual_ip = self._get("virtual_ip", question, network.parse_virtual_ip)
+        virtual_ip = self.get("virtual_ip", question, network.parse_virtual_ip)
         words = [name, f"--virtual-ip={virtual_ip}"]
         words += [*self._passed("network"), *self.wg_easy_options()]
         if network.is_floating(virtual_ip):
@@ -103,7 +85,7 @@ class Answers:
         port = self.port or _tunnel_port()
         words += [f"--port={port}", f"--endpoint={format_address(self._name(), port)}"]
         routes = self.routes(str(virtual_ip.ip))
-        if not self.network and (address := network.hub_address_outside(routes)):
+        if not self.network and (address := free_places.hub_address_outside(routes)):
             words.append(f"--network={address}")
         return words
 
@@ -115,7 +97,7 @@ class Answers:
             own = (str(each.network) for each in network.own_addresses())
             proposed = next((it for it in own for ip in virtual_ips if is_within(ip, [it])), None)
             question = "The networks that devices reach, or all, or none"
-            self.route = self._get("route", question, parse_routes, proposed)
+            self.route = self.get("route", question, parse_routes, proposed)
         return self.route
 
     def settle_upstreams(self, *, is_new: bool) -> None:
@@ -125,7 +107,7 @@ class Answers:
             return
         question = "The name servers that the hub asks for its devices, or none"
         parse = _parse_first_upstreams if is_new else _parse_upstreams
-        self.dns_upstream = self._get("dns_upstream", question, parse, "none")
+        self.dns_upstream = self.get("dns_upstream", question, parse, "none")
         if self.dns_upstream and names_servers:
             raise click.UsageError("With --dns-upstream, --dns takes only search domains.")
 
@@ -139,10 +121,8 @@ class Answers:
             question = f"Get the portal's certificate from {ca}, and accept its terms?"
             self.acme = click.confirm(question, default=True, err=True)
             if not self.acme:
-                self.cert = self._get(
-                    "cert", "Your certificate's file, with its chain", _parse_file
-                )
-                self.key = self._get("key", "The file of its private key", _parse_file)
+                self.cert = self.get("cert", "Your certificate's file, with its chain", _parse_file)
+                self.key = self.get("key", "The file of its private key", _parse_file)
         passed = self._passed("acme_directory", "acme_email", "acme_ca", "cert", "key")
         if self.acme:
             return [url, "--acme", *passed]
@@ -152,29 +132,12 @@ class Answers:
         if not self.may_ask:
             self.name = self.name or proposed
         question = "The public name, such as vpn.example.com"
-        self.name = self._get("name", question, _parse_host, proposed)
+        self.name = self.get("name", question, _parse_host, proposed)
         return self.name
 
     def _passed(self, *names: str) -> list[str]:
         """Return `--name=value` for each of these options that has a value."""
-        return [f"{_flag(name)}={value}" for name in names if (value := getattr(self, name))]
-
-    def _get[T](
-        self, name: str, question: str, parse: Callable[[str], T], proposed: str | None = None
-    ) -> T:
-        """Parse an option, or else ask until the answer is right. `parse` raises ValueError."""
-
-        def checked(text: str) -> T:
-            try:
-                return parse(text.strip())
-            except ValueError as error:
-                raise click.BadParameter(str(error), param_hint=_flag(name)) from None
-
-        if (given := getattr(self, name)) is not None:
-            return checked(given)
-        if not self.may_ask:
-            raise click.UsageError(f"{_flag(name)} is missing.")
-        return click.prompt(question, proposed, value_proc=checked, err=True)
+        return [f"{flag(name)}={value}" for name in names if (value := getattr(self, name))]
 
 
 def _tunnel_name(given: str | None) -> str:
@@ -186,11 +149,11 @@ def _tunnel_name(given: str | None) -> str:
             raise click.BadParameter("Linux allows no such interface", param_hint="--tunnel")
         if given == "portal":
             raise click.BadParameter("the portal's service has that name", param_hint="--tunnel")
-        if not network.is_free_name(given, tunnel_init.DIRECTORY):
+        if not free_places.is_free_name(given, tunnel_init.DIRECTORY):
             why = f"this machine has an interface {given}, or a file {given}.conf; choose another"
             raise click.BadParameter(why, param_hint="--tunnel")
         return given
-    name = network.free_tunnel_name(tunnel_init.DIRECTORY)
+    name = free_places.free_tunnel_name(tunnel_init.DIRECTORY)
     if name != FIRST_NAME:
         note(f"This machine has a {FIRST_NAME} of its own, so the hub's tunnel will be {name}.")
     return name
@@ -200,20 +163,16 @@ def _require_free_port(port: int) -> None:
     if port == RAFT_PORT:
         why = f"the machines need UDP port {port} between them; choose another"
         raise click.BadParameter(why, param_hint="--port")
-    if not network.is_free_port(port):
+    if not free_places.is_free_port(port):
         why = f"UDP port {port} is in use on this machine; free it, or choose another"
         raise click.BadParameter(why, param_hint="--port")
 
 
 def _tunnel_port() -> int:
-    port = network.free_udp_port(FIRST_PORT)
+    port = free_places.free_udp_port(FIRST_PORT)
     if port != FIRST_PORT:
         note(f"UDP port {FIRST_PORT} is in use on this machine, so the hub will have {port}.")
     return port
-
-
-def _flag(name: str) -> str:
-    return f"--{name.replace('_', '-')}"
 
 
 def _parse_host(text: str) -> str:

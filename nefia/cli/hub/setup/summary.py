@@ -1,18 +1,17 @@
 """The end of `nefia setup`: what does not work yet, and what is left to do."""
 
-import shlex
-
 from nefia.api.cluster import GetStatus
 from nefia.api.remarks.portal import PortalHasNoCertificate
-from nefia.base.container import is_container
 from nefia.base.text import format_address, parse_address
+from nefia.cli.feature_parts import Invitations
 from nefia.cli.framework import Setup
 from nefia.cli.hub.gateway_settings import route_lines
 from nefia.cli.hub.probe import note_test
-from nefia.cli.hub.setup.network import floating_among
 from nefia.cli.hub.tunnel.requests import describe_hub
 from nefia.cli.node_client import poll_until
 from nefia.cli.output import note, show
+from nefia.cli.setup import summary
+from nefia.cli.setup.network import floating_among
 from nefia.config import Config
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.services import WireguardConfig
@@ -34,11 +33,9 @@ def show_summary(
     config: Config,
     tunnel: WireguardConfig,
     portal: PortalConfig,
-    invitations: dict[str, dict[str, str]],
+    invitations: Invitations,
     link: str,
 ) -> None:
-    """`invitations` has the result of `cluster invite` for each further machine."""
-
     def has_answer_of_ca() -> bool:
         return all(each.why for each in setup.call(GetStatus()).find(PortalHasNoCertificate))
 
@@ -54,41 +51,29 @@ def show_summary(
     ports = {f"{dialled}/udp": listens, f"{portal.port}/tcp": portal.port}
     if portal.acme:
         ports[f"{CHALLENGE_PORT}/tcp"] = CHALLENGE_PORT
-    own, raft_port = parse_address(config.cluster.advertise_addr)
+    own, _ = parse_address(config.cluster.advertise_addr)
     target = tunnel.sources[0] if tunnel.sources else own
     forward = {outer: format_address(target, port) for outer, port in ports.items()}
     if floating := floating_among(tunnel.sources):
         lines = [f"\nLet {portal.host} point at {floating}, and admit {', '.join(ports)}."]
-        warnings.append(
-            f"your provider has to route {floating} to the leader. For a failover, add a service "
-            "that tells it so: see docs/guides/cloud-and-bgp.md"
-        )
+        warnings.append(summary.floating_warning(floating))
     else:
         lines = [f"\nLet {portal.host} point at your router, and forward these ports there:"]
         lines += [f"  {outer:<9} to {inner}" for outer, inner in forward.items()]
     if tunnel.gateway and not tunnel.nat:
         lines += route_lines([each.network for each in file.addresses], tunnel.sources)
-    if joining := {f"{parse_address(each['address'])[1]}/tcp" for each in invitations.values()}:
-        between = ", ".join([f"{raft_port}/tcp", f"{raft_port}/udp", *sorted(joining)])
-        lines.append(f"Between the machines, admit {between}.")
+    lines += summary.port_lines(config, invitations)
     if any(str(each.ip) in ClientFile.of(hub).dns for each in file.addresses):
         lines.append(f"On each machine, admit 53/udp and 53/tcp from {tunnel.interface}.")
-    commands = {node_id: _join_command(each) for node_id, each in invitations.items()}
-    where = "In the container" if is_container() else "On the machine"
-    for node_id, command in commands.items():
-        lines += [f"\n{where} that will be {node_id}, within an hour:", f"  {command}"]
+    lines += summary.join_lines(invitations)
     lines += ["\nSign in within an hour, and invite the first device:", f"  {link}"]
     if not ClientFile.of(hub).is_full_tunnel:
         lines.append(f"\n{ROUTES_ARE_IN_FILES}")
-    lines.append("\nKeep these lines secret. Back up the keys with nefia backup FILE.")
+    lines.append("\nKeep these lines secret. Once all have joined, try a failover: nefia drill.")
+    lines.append(summary.BACKUP)
+    commands = summary.join_commands(invitations)
     show({"forward": forward, "join": commands, "sign_in_url": link, "warnings": warnings}, *lines)
     for warning in warnings:
         note(f"warning: {warning}")
     note("")
     note_test(setup, tunnel.name)
-
-
-def _join_command(invitation: dict[str, str]) -> str:
-    address = invitation["address"]
-    token = invitation["token"]
-    return shlex.join(("nefia", "cluster", "join", address, "--start", "--token", token))

@@ -16,8 +16,9 @@ from nefia.cli.field_options import field_option
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.hub.regrouping import dry_run_option
 from nefia.cli.hub.tunnel import access_output
-from nefia.cli.hub.tunnel.options import list_option, service_option
+from nefia.cli.hub.tunnel.options import service_option
 from nefia.cli.hub.tunnel.requests import require_in_effect
+from nefia.cli.list_option import list_option
 from nefia.cli.options import changing, reading_state, yes_option
 from nefia.cli.output import line, note, show_data, write_data
 from nefia.client.admin_client import Answer

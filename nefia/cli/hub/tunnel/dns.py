@@ -15,8 +15,9 @@ from nefia.cli.field_options import field_option
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.hub.tunnel.access_output import lines_for_file
 from nefia.cli.hub.tunnel.checks import check_name_servers
-from nefia.cli.hub.tunnel.options import list_option, service_option
+from nefia.cli.hub.tunnel.options import service_option
 from nefia.cli.hub.tunnel.requests import send
+from nefia.cli.list_option import list_option
 from nefia.cli.options import changing, reading_state, yes_option
 from nefia.cli.output import line, note, show_data
 from nefia.config.tunnel.peer_names import as_stored

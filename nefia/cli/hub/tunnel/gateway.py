@@ -19,7 +19,7 @@ from nefia.cli.completion import service_names
 from nefia.cli.config import push
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.hub import gateway_settings
-from nefia.cli.hub.tunnel.options import list_option
+from nefia.cli.list_option import list_option
 from nefia.cli.output import note, show
 lazy from nefia.config import Config
 lazy from nefia.config.migrations.former_hooks import without_former_hooks

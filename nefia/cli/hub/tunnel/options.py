@@ -17,6 +17,7 @@ from nefia.api.hub.plain_settings import PLAIN_SETTINGS
 from nefia.api.values import Duration
 from nefia.cli.completion import peer_names, service_names
 from nefia.cli.field_options import field_option
+from nefia.cli.list_option import list_option
 from nefia.cli.options import api_duration
 from nefia.config.tunnel.client_routes import EVERYTHING
 
@@ -31,26 +32,6 @@ peer_argument = click.argument("name", shell_complete=peer_names)
 def _all_of[F: Callable[..., Any]](*options: Callable[[F], F]) -> Callable[[F], F]:
     """Combine options. The help lists them in this order."""
     return lambda function: functools.reduce(lambda f, add: add(f), reversed(options), function)
-
-
-def list_option[F: Callable[..., Any]](
-    name: str, metavar: str, parse: Callable[[str], object], meaning: str
-) -> Callable[[F], F]:
-    """Declare an option that may be repeated, or have several values with commas.
-
-    Its value is None if it is not given, and empty for an empty argument.
-    """
-
-    def values(
-        _: click.Context, __: click.Parameter, texts: tuple[str, ...]
-    ) -> tuple[str, ...] | None:
-        words = [word for text in texts for word in text.replace(",", " ").split()]
-        try:
-            return tuple([str(parse(word)) for word in words]) if texts else None
-        except ValueError as error:
-            raise click.BadParameter(str(error)) from None
-
-    return click.option(name, multiple=True, metavar=metavar, callback=values, help=meaning)
 
 
 def parse_routes(text: str) -> tuple[str, ...]:

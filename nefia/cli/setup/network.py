@@ -1,22 +1,16 @@
 """What `nefia setup` finds out about this machine's networks."""
 
 import json
-import os
 import socket
 import subprocess
 from collections.abc import Iterable
 from contextlib import suppress
-from ipaddress import ip_address, ip_interface, ip_network
-from itertools import count
-from pathlib import Path
+from ipaddress import ip_address, ip_interface
 from typing import Any
 
 from nefia.base.errors import ServiceFailed
-from nefia.cli.hub.new_tunnel import DEFAULT_ADDRESSES
 from nefia.cli.node_client import poll_until
 from nefia.config.tunnel.wg_quick import Interface
-lazy from nefia.hub.link.device import link_exists
-lazy from nefia.hub.ports import is_taken
 
 IP_SECONDS = 5.0
 ANSWER_SECONDS = 1.2
@@ -47,7 +41,7 @@ def parse_virtual_ip(text: str) -> Interface:
     ip = given.ip
     if any(ip == each.ip for each in own):
         raise ValueError(
-            f"{ip} is in use on this machine; the hub needs an address that no machine has. "
+            f"{ip} is in use on this machine; a virtual IP is an address that no machine has. "
             "If it is a floating IP, take it out of this machine's network settings"
         )
     networks = dict.fromkeys(each.network for each in own)
@@ -65,7 +59,7 @@ def parse_virtual_ip(text: str) -> Interface:
     if ip in (network[0], network[-1]):
         raise ValueError(f"no machine can have {ip}, which is at an end of {network}")
     if is_answered(given):
-        raise ValueError(f"{ip} is in use; the hub needs an address that no machine has")
+        raise ValueError(f"{ip} is in use; a virtual IP is an address that no machine has")
     return ip_interface((str(ip), network.prefixlen))
 
 
@@ -90,39 +84,6 @@ def uplink_for(address: Interface) -> str:
             hint="add the route that your provider names",
         )
     return str(routes[0].get("nexthops", routes)[0]["dev"])
-
-
-def hub_address_outside(routes: Iterable[str]) -> Interface | None:
-    """Choose the hub's address if the usual network is a part of the office's, such as 10.0.0.0/8.
-
-    The office may use that part elsewhere, although this machine has no address in it.
-    """
-    candidates = [ip_interface(each) for each in DEFAULT_ADDRESSES]
-    usual = candidates[0].network
-    routed = [it for it in map(ip_network, routes) if it.prefixlen > 0]
-    wider = [it for it in routed if it.prefixlen < usual.prefixlen]
-    if not any(each.overlaps(usual) for each in wider):
-        return None
-    taken = [*routed, *(each.network for each in own_addresses())]
-    return next((it for it in candidates if not any(map(it.network.overlaps, taken))), None)
-
-
-def is_free_name(name: str, directory: Path) -> bool:
-    """A tunnel of the machine's own has a link, or a file in `directory` while it is down."""
-    return not (os.path.lexists(directory / f"{name}.conf") or link_exists(name))
-
-
-def free_tunnel_name(directory: Path) -> str:
-    names = (f"wg{number}" for number in count())
-    return next(each for each in names if is_free_name(each, directory))
-
-
-def is_free_port(port: int) -> bool:
-    return not is_taken(socket.SOCK_DGRAM, port)
-
-
-def free_udp_port(first: int) -> int:
-    return next(filter(is_free_port, count(first)))
 
 
 def is_answered(address: Interface) -> bool:
