@@ -25,7 +25,7 @@ require_named_python() {
 
 apt_get() {
     DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 \
-        apt-get -qq -o DPkg::Lock::Timeout=300 "$@" </dev/null >/dev/null
+        apt-get -qq -o DPkg::Lock::Timeout=300 "$@" </dev/null 2>&1
 }
 
 # Installs Debian packages, if this is root on a machine with apt. The caller checks the result.
@@ -33,8 +33,9 @@ apt_install() {
     has apt-get && [ "$(id -u)" = 0 ] || return 0
     say "Installing $* with apt."
     set -- install --yes --no-install-recommends --no-remove "$@"
+    if apt_get "$@" >/dev/null; then return; fi
     # A new server has no package lists, or outdated ones.
-    apt_get "$@" 2>/dev/null || { apt_get update || true; apt_get "$@"; } || true
+    said_by_apt=$(apt_get update || true; apt_get "$@") || say "$said_by_apt"
 }
 
 # Prints a Python that can run tools/conda_python.py.

@@ -12,8 +12,10 @@ fetch it:
 import argparse
 import asyncio
 import hashlib
+import os
 import platform
 import shutil
+import signal
 import sys
 import tempfile
 from collections.abc import Mapping
@@ -83,20 +85,23 @@ def installation(prefix: str, architecture: str = platform.machine()) -> Path:
     return cached(f"python-{recipe[:8]}", make)
 
 
-def fetch(target: Path, scratch: Path) -> None:
-    """Install the locked Python and pip in `target` on this machine. Downloads go to `scratch`."""
+def fetch(target: Path, scratch: Path) -> int:
+    """Install the locked Python and pip in `target` on this machine, and return the exit code."""
     locked = pins(platform.machine())
     if not locked:
-        sys.exit(f"error: nefia has no Python for {platform.machine()}.")
+        print(f"error: nefia has no Python for {platform.machine()}.", file=sys.stderr)
+        return 1
     try:
         _install(locked, str(target), target, scratch)
     except (GatewayError, InstallerError, SolverError) as error:
-        sys.exit(f"error: {error}")
+        print(f"error: {error}", file=sys.stderr)
+        return 1
     links = {}
     for place, originals in MACHINES_OWN.items():
         if found := [each for each in originals if Path(each).exists()]:
             links[place] = found[0]
     _link(target, links)
+    return 0
 
 
 def _install(locked: list[Pin], prefix: str, target: Path, scratch: Path) -> None:
@@ -166,7 +171,7 @@ def lock() -> None:
     for architecture in ARCHITECTURES:
         try:
             locked += _newest(architecture)
-        except SolverError as error:
+        except SolverError as error:  # noqa: PERF203
             locked += pins(architecture)
             failures.append(f"error: {architecture} keeps its old versions. {error}")
     LOCK.write_text(HEADER + "".join(" ".join(pin) + "\n" for pin in sorted(locked)))
@@ -185,7 +190,9 @@ def main() -> None:
     if arguments.command == "lock":
         lock()
     else:
-        fetch(arguments.directory.absolute(), arguments.scratch.absolute())
+        signal.signal(signal.SIGINT, signal.SIG_DFL)  # The script that runs this cleans up.
+        # rattler's threads can abort an older Python while it cleans up, so this skips that.
+        os._exit(fetch(arguments.directory.absolute(), arguments.scratch.absolute()))
 
 
 if __name__ == "__main__":

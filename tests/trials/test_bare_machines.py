@@ -17,7 +17,7 @@ from tools import conda_python
 pytestmark = pytest.mark.timeout(3600)
 
 MIDWAY = 10_000_000
-"""This many bytes end within the download of Python."""
+"""This many bytes end within the downloads from conda-forge."""
 VERSIONS = "usr/local/lib/nefia"
 
 
