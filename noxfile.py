@@ -106,6 +106,13 @@ def deb(session: nox.Session) -> None:
 
 
 @nox.session
+def sbom(session: nox.Session) -> None:
+    """The SBOM of a Debian package that this checkout has built: `nox -s sbom -- PACKAGE`."""
+    session.install("--constraint", LOCK, "py-rattler")
+    session.run("python", "-m", "tools.sbom", *session.posargs)
+
+
+@nox.session
 def build(session: nox.Session) -> None:
     """The sdist and the wheel, in dist/."""
     session.install("build")

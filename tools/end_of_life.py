@@ -1,8 +1,7 @@
 """Fails if nefia carries a library that no longer gets security fixes.
 
-The weekly checks and the release workflow run `python -m tools.end_of_life`. Of the carried
-libraries, only Python and OpenSSL publish such dates. The others fix only their newest version,
-which `nox -s lock -- --upgrade` takes.
+The weekly checks run `python -m tools.end_of_life`. It covers Python and OpenSSL, whose makers
+publish such dates. For the other libraries, `nox -s lock -- --upgrade` takes the newest version.
 """
 
 import sys

@@ -1,5 +1,6 @@
 # For a tag such as v0.6.0, builds the image, the wheel and the Debian package. It publishes them
-# with the repository that runs it: the image in its container registry, and the files in a release.
+# with the repository that runs it: the image in its container registry, and the files in a release,
+# with each package's SBOM and the checksums of all files.
 name: release
 
 on:
@@ -54,13 +55,14 @@ jobs:
       - name: Build the wheel, which fits each architecture
         if: matrix.architecture == 'amd64'
         run: pipx run build
-      - name: Build the Debian package
+      - name: Build the Debian package and its SBOM
         run: |
           sudo apt-get update -qq
           sudo apt-get install --yes debian-archive-keyring mmdebstrap
           python3 -m venv "$RUNNER_TEMP/venv"
           "$RUNNER_TEMP/venv/bin/pip" install --constraint packaging/development.txt hatchling py-rattler
           sudo "$RUNNER_TEMP/venv/bin/python" -m tools.debian_package
+          sudo "$RUNNER_TEMP/venv/bin/python" -m tools.sbom dist/nefia_*.deb
       - uses: actions/upload-artifact@v4
         with:
           name: files-${{ matrix.architecture }}
@@ -98,8 +100,15 @@ jobs:
               docker push "$IMAGE-$architecture"
           done
           docker buildx imagetools create --tag "$IMAGE" "$IMAGE-amd64" "$IMAGE-arm64"
+      - name: Collect the files, and write their checksums
+        run: |
+          mkdir release
+          cp built/files-*/* compose.yaml scripts/prepare-host release/
+          cd release
+          sha256sum -- * >../SHA256SUMS
+          mv ../SHA256SUMS .
       - name: Publish the files
         run: |
           gh release create "$GITHUB_REF_NAME" --verify-tag --title "nefia ${GITHUB_REF_NAME#v}" \
               --notes "CHANGELOG.md lists the changes. The image is $IMAGE." \
-              built/files-*/* compose.yaml scripts/prepare-host
+              release/*

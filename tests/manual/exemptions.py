@@ -60,6 +60,7 @@ DEVELOPER_COMMANDS = (
 SYSTEM_COMMANDS = (
     "apt-get install ./nefia_",
     "apt-get install mmdebstrap",
+    "sha256sum --check --ignore-missing SHA256SUMS",
     "nefia setup",
     "nefia cluster join 10.99.0.1:9750 --start",
     "PIPX_BIN_DIR=",

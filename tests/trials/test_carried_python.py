@@ -1,11 +1,14 @@
 """The Python that the Debian package carries, on a Debian that has no other."""
 
 import json
+import platform
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import trio
+from cryptography.hazmat.backends.openssl import backend
 
 from tests.alerts.servers import WebServer, tls_of
 from tests.lab.machines.images import scratch
@@ -16,6 +19,7 @@ from tests.services.reactor.certificates import certified
 from tests.trials.package_steps import install
 from tools import conda_python
 from tools.debian_package import PREFIX
+from tools.sbom import write_sbom
 
 PYTHON = f"{PREFIX}/bin/python"
 IMPORT_ALL = """
@@ -57,6 +61,17 @@ def test_the_version_names_the_locked_python_and_openssl(machine: NspawnMachine)
     said = json.loads(machine.type("nefia version -o json"))
     assert said["python"] == locked["python"]
     assert said["openssl"].split()[1] == locked["openssl"]
+
+
+def test_the_sbom_lists_what_the_package_carries(package: Path):
+    components = json.loads(write_sbom(package).read_text())["components"]
+    listed = {(each["name"].lower(), each.get("version")) for each in components}
+    locked = {pin.name: pin.version for pin in conda_python.pins(platform.machine())}
+    for name in ("python", "openssl", "libsqlite", "libzlib", "libexpat"):
+        assert (name, locked[name]) in listed
+    assert ("openssl", backend.openssl_version_text().split()[1]) in listed
+    assert ("trio", trio.__version__) in listed
+    assert not {"tk", "pip", "ca-certificates"} & {name for name, _ in listed}
 
 
 def test_an_alert_trusts_a_ca_once_the_machine_does(site: Site, machine: NspawnMachine):
