@@ -166,20 +166,42 @@ def resume(setup: Setup, who: str) -> None:
 
 @person.command(cls=NefiaCommand)
 @_who
+@field_option(api.PersonRemove, "dry_run")
 @changing
 @pass_setup
-def remove(setup: Setup, who: str) -> None:
+def remove(setup: Setup, who: str, dry_run: bool) -> None:
     """Suspend a person, and revoke the keys of all their devices permanently.
 
-    The peers that they have admitted for others are listed and stay. The command exits with 1 while
-    any device works whose owner is only a label from an older release.
+    The peers that they have admitted for others are listed and stay.
     """
-    answer = setup.answer(api.PersonRemove(who))
+    answer = setup.answer(api.PersonRemove(who, dry_run=dry_run))
+    if dry_run:
+        _show_removal_to_come(answer)
+        return
     _report(answer)
     note("Their keys are revoked. A peer that was never assigned to them stays, whatever its name.")
     note("Their logged connections stay. `nefia tunnel log erase WHO` deletes those.")
     require_in_effect(setup, in_effect=answer.result.in_effect)
     _require_none_left_open(answer.result)
+
+
+def _show_removal_to_come(answer: Answer[api.PersonDetail]) -> None:
+    detail = answer.result
+    lines = [f"{detail.person.name} ({detail.person.id}) would be suspended."]
+    lines += [f"{it.name} of {it.service} would lose its key for good." for it in detail.devices]
+    if detail.invitations:
+        lines.append(f"These invitations would end: {', '.join(detail.invitations)}.")
+    if detail.admitted:
+        lines.append(f"Peers that they have admitted would stay: {listed(detail.admitted)}.")
+    show(answer, *lines)
+    for warning in detail.warnings:
+        note(f"warning: {warning}")
+    if detail.left_open:
+        note(
+            "warning: they may have one of these devices, which would go on working, since its "
+            f"owner is only a label: {listed(detail.left_open)}."
+        )
+    note(DRY_RUN)
 
 
 def _require_none_left_open(detail: api.PersonDetail) -> None:

@@ -9,6 +9,7 @@ from nefia.api.values import MAX_PAGE_RECORDS
 from nefia.base.text import format_size
 from nefia.cli.field_options import field_option
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
+from nefia.cli.hub.regrouping import DRY_RUN
 from nefia.cli.hub.tunnel.options import peer_argument, service_option, with_days
 from nefia.cli.hub.tunnel.requests import note_access, note_warnings, require_in_effect
 from nefia.cli.options import (
@@ -29,6 +30,7 @@ from nefia.client.admin_client import Answer
 @peer_argument
 @service_option
 @field_option(api.TunnelRemove, "force")
+@field_option(api.TunnelRemove, "dry_run")
 @changing
 @pass_setup
 def remove(setup: Setup, /, **params: Any) -> None:
@@ -37,7 +39,22 @@ def remove(setup: Setup, /, **params: Any) -> None:
     NAME is the peer's name or public key.
     """
     answer = setup.answer(api.TunnelRemove(**params))
-    _show_changed(setup, answer, "removed", " Its key is revoked permanently.")
+    if params["dry_run"]:
+        _show_removal_to_come(answer)
+    else:
+        _show_changed(setup, answer, "removed", " Its key is revoked permanently.")
+
+
+def _show_removal_to_come(answer: Answer[api.PeerResult]) -> None:
+    peer = answer.result.peer
+    if peer.state == "removed":
+        show(answer, f"{peer.name} was removed already.")
+    else:
+        whose = f" of {peer.owner}" if peer.owner else ""
+        revoked = f"its key {peer.public_key} revoked permanently"
+        show(answer, f"{peer.name}{whose} would be removed, and {revoked}.")
+    note_warnings(answer.result)
+    note(DRY_RUN)
 
 
 @click.command(cls=NefiaCommand)
