@@ -53,7 +53,7 @@ def test_an_unchanged_tree_is_read_once(app, settled, readings):
 
 
 def test_a_tree_that_has_just_changed_is_read_again(app, readings, monkeypatch):
-    monkeypatch.setattr(stamps, "SETTLED_SECONDS", 3600)
+    monkeypatch.setattr(time, "clock_gettime", lambda _: (app / "lib").stat().st_ctime)
     look_at(app)
     readings.clear()
     look_at(app)
