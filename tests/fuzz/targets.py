@@ -23,6 +23,7 @@ from nefia.net.datagram_keys import KEY_BYTES, ReceivingKey, SendingKey, claimed
 from nefia.net.handshake import CALLS, PROBE, RAFT, ClusterView, Hello, Welcome
 from nefia.provisioning.invitations import Question
 from nefia.provisioning.push import messages as push
+from nefia.provisioning.push import older_checks
 from nefia.raft.configuration import Member
 from nefia.state import codec
 from nefia.state.codec import Malformed
@@ -85,12 +86,13 @@ def decoding(decode: Callable[[bytes], object]) -> Callable[[bytes], None]:
 
 def push_requests() -> list[bytes]:
     statement = Statement("config", 3, 1_700_000_000, bytes(32), bytes(64))
-    requests = push.Check(statement), push.Store(statement), push.Fetch(3, bytes(32), 0)
-    return [push.CALLS[type(each)].request.encode(each) for each in (*requests, push.Await(3))]
+    requests = push.Store(statement), push.Fetch(3, bytes(32), 0)
+    found = [push.CALLS[type(each)].request.encode(each) for each in (*requests, push.Await(3))]
+    return [push.REVIEW.request.encode(push.Review(statement)), *found]
 
 
 def decode_push_request(data: bytes) -> None:
-    for call in push.CALLS.values():
+    for call in (push.REVIEW, *push.CALLS.values(), *older_checks.CALLS.values()):
         decoding(call.request.decode)(data)
 
 

@@ -27,8 +27,9 @@ from nefia.config.files.sets import SMALL_ENTRIES, FileSet
 
 def is_large(sets: Sequence[FileSet]) -> bool:
     """Return whether the sets need a body. nefia 0.10.0 cannot take such sets."""
-    entries = [entry for each in sets for entry in each.entries.values()]
-    return len(entries) > SMALL_ENTRIES or any(isinstance(it.content, OnDisk) for it in entries)
+    if sum(len(each.entries) for each in sets) > SMALL_ENTRIES:
+        return True
+    return any(isinstance(it.content, OnDisk) for each in sets for it in each.entries.values())
 
 
 class Shared(NamedTuple):

@@ -3,7 +3,7 @@
 import grp
 import os
 import pwd
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from pathlib import Path
 
 import msgspec
@@ -108,7 +108,7 @@ def changes_of(
                 real = real_path(config, normal(path))
                 old |= reader.tree(str(real), real)
                 parents |= {str(up): it for up, it in directories_above(each).items()}
-            new |= _below(each, path, real)
+            new |= _below(each, path, real, old)
             doomed |= {
                 rebased(it, path, str(real)) for it in deletable or () if is_within(it, path)
             }
@@ -149,14 +149,18 @@ def spared(
     return found
 
 
-def _below(files: FileSet, path: str, real: Path) -> dict[str, Entry]:
-    """Return the entries at and below one path of a set, by their real paths."""
+def _below(files: FileSet, path: str, real: Path, here: Container[str]) -> dict[str, Entry]:
+    """Return the entries at and below one path of a set, by their real paths.
+
+    A name that is `here` already is known to be normal, as nearly all names of a deployment are.
+    """
+    top = str(real)
     found = {}
     for name, entry in files.entries.items():
-        if is_copied_with(path, normal(name)):
+        if is_copied_with(path, name if name in here else normal(name)):
             if not _is_valid(files, name, is_top=name == path):
                 raise InvalidConfiguration(f"the services' files have an invalid entry for {name}")
-            found[rebased(name, path, str(real))] = entry
+            found[name if path == top else rebased(name, path, top)] = entry
     return found
 
 
@@ -167,7 +171,7 @@ def _is_valid(files: FileSet, name: str, *, is_top: bool) -> bool:
         return False
     if is_top:
         return entry.kind != "link"
-    parent = files.entries.get(os.path.dirname(name))
+    parent = files.entries.get(name.rpartition("/")[0])
     return parent is not None and parent.kind == "directory"
 
 

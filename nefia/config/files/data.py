@@ -65,7 +65,7 @@ class DataRules:
 
     @classmethod
     def of(cls, services: Iterable[ServiceBase]) -> DataRules:
-        listed = list(services)
+        listed = [it for it in services if it.account[0] or it.declared.places or it.own_files]
         return cls.of_sections(
             [asdict(each, recurse=False) for each in listed],
             own_files=[path for each in listed for path in with_named_files(each).own_files],
@@ -146,7 +146,7 @@ def data_in(sets: Iterable[FileSet], rules: DataRules) -> list[DataInFiles]:
                 top = str(resolve(path))
                 # A declared path counts before the service has created it.
                 declared = [_Seen(it) for it in sorted(rules.accepted) if is_within(it, top)]
-                seen = chain(declared, _in_set(each, path, top), _on_disk(top, rules))
+                seen = chain(declared, _in_set(each, path, top), _data_on_disk(top, rules))
                 found += islice(_faults(each.service, seen, rules), MAX_NAMED)
     return found
 
@@ -200,7 +200,12 @@ def _why_data(seen: _Seen, rules: DataRules) -> tuple[str, str] | None:
 
 
 def _in_set(files: FileSet, path: str, top: str) -> Iterator[_Seen]:
-    for name in sorted(name for name in files.entries if is_within(name, path)):
+    """Yield the entries that may be data. Any other file is data only as a part of those."""
+    entries = files.entries.items()
+    suspects = (
+        name for name, it in entries if it.kind == "directory" or name == path or is_data(it)
+    )
+    for name in sorted(name for name in suspects if is_within(name, path)):
         entry = files.entries[name]
         real = rebased(name, path, top)
         if entry.kind == "directory":
@@ -209,28 +214,48 @@ def _in_set(files: FileSet, path: str, top: str) -> Iterator[_Seen]:
             yield _Seen(real, is_data(entry))
 
 
-def _on_disk(top: str, rules: DataRules) -> Iterator[_Seen]:
-    """Enter no directory of data, which may be large. Raises OSError."""
-    owners = cache(lambda uid, gid: (user_name(uid), group_name(gid)))
+def _data_on_disk(top: str, rules: DataRules) -> Iterator[_Seen]:
+    """A single database is looked at each time, since its journal lies outside `top`."""
+    yield from remembered([top], _found, top, rules) if os.path.isdir(top) else _found(top, rules)
 
-    def walk(parent: int, path: str, depth: int) -> Iterator[_Seen]:
-        name = path.rpartition("/")[2]
-        with suppress(OSError):  # It has just gone, or reading the files reports the error.
+
+def _found(top: str, rules: DataRules) -> list[_Seen]:
+    """Return the first data at and below `top`. Raises OSError.
+
+    It enters no directory of data, which may be large.
+    """
+    owners = cache(lambda uid, gid: (user_name(uid), group_name(gid)))
+    data: list[_Seen] = []
+    entries_left = MAX_ENTRIES
+
+    def walk(parent: int, path: str, name: str, depth: int) -> None:
+        nonlocal entries_left
+        entries_left -= 1
+        try:
             found = os.lstat(name, dir_fd=parent)
-            if not stat.S_ISDIR(found.st_mode):
-                yield _Seen(path, _has_whole_pages(found) and holds_data(parent, name))
+            if stat.S_ISDIR(found.st_mode):
+                enter(parent, path, name, depth)
+            elif _has_whole_pages(found) and holds_data(parent, name):
+                data.append(_Seen(path, is_database=True))
+            elif depth == 0 and rules.is_declared(path):
+                data.append(_Seen(path))
+        except OSError:
+            return  # It has just gone, or reading the files reports the error.
+
+    def enter(parent: int, path: str, name: str, depth: int) -> None:
+        with opened(name, parent) as directory:
+            seen = _Seen(path, writers=_writers_of(directory, owners))
+            if _why_data(seen, rules):
+                data.append(seen)
                 return
-            with opened(name, parent) as directory:
-                seen = _Seen(path, writers=_writers_of(directory, owners))
-                yield seen
-                if depth > MAX_DEPTH or _why_data(seen, rules):
-                    return
-                for inner in sorted(os.listdir(directory)):
-                    if inner != BYTECODE and not is_hidden(inner):
-                        yield from walk(directory, f"{path}/{inner}", depth + 1)
+            for inner in sorted(os.listdir(directory)) if depth <= MAX_DEPTH else ():
+                has_room = entries_left > 0 and len(data) < MAX_NAMED
+                if has_room and inner != BYTECODE and not is_hidden(inner):
+                    walk(directory, f"{path}/{inner}", inner, depth + 1)
 
     with suppress(FileNotFoundError), opened(os.path.dirname(top)) as parent:
-        yield from islice(walk(parent, top, 0), MAX_ENTRIES)
+        walk(parent, top, os.path.basename(top), 0)
+    return data
 
 
 def _has_whole_pages(found: os.stat_result) -> bool:

@@ -3,12 +3,13 @@
 import os
 import shlex
 import stat
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
 from hashlib import sha256
 from operator import itemgetter
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 from msgspec import UNSET
@@ -50,7 +51,13 @@ from nefia.config.files.sets import (
     is_within,
     rebased,
 )
-from nefia.config.files.stamps import described_once, remembered
+from nefia.config.files.stamps import (
+    briefly,
+    described_once,
+    remembered,
+    stamp_of_entry,
+    stamp_of_trees,
+)
 from nefia.config.schema.service_base import HIDDEN_FROM_DAEMON, ServiceBase
 from nefia.config.schema.systemd import DROP_IN_NAME
 from nefia.config.schema.top_level import Config
@@ -159,7 +166,10 @@ def narrowed(sets: Sequence[FileSet]) -> tuple[FileSet, ...]:
             installed.update(directories_within(each, path, real))
         installed[real] = copies[path]
     return tuple(
-        replace(each, entries={path: copies.get(path, it) for path, it in each.entries.items()})
+        replace(
+            each,
+            entries=each.entries | {it: copies[it] for it in copies.keys() & each.entries.keys()},
+        )
         for each in sets
     )
 
@@ -228,6 +238,12 @@ def _missing(service: str, path: str) -> InvalidConfiguration:
     return InvalidConfiguration(f"{path}, which files: of {service} names, is missing", hint=hint)
 
 
+class _Scan(NamedTuple):
+    entries: dict[str, Entry]
+    bytes_left: int
+    entries_left: int
+
+
 class Reader:
     """Reads trees, up to the limits for all of them together.
 
@@ -237,7 +253,7 @@ class Reader:
     cannot be copied has the cause as its content.
     """
 
-    def __init__(self, *, left_out: Container[str] = (), is_lenient: bool = False) -> None:
+    def __init__(self, *, left_out: Collection[str] = (), is_lenient: bool = False) -> None:
         self._left_out = left_out
         self._is_lenient = is_lenient
         self._bytes_left = MAX_BYTES
@@ -252,13 +268,29 @@ class Reader:
         """
         top = str(Path(path))
         with suppress(FileNotFoundError), opened(real.parent) as parent:
-            os.lstat(real.name, dir_fd=parent)
-            found: dict[str, Entry] = {}
-            self._walk(parent, str(real), 0, found)
+            is_directory = stat.S_ISDIR(os.lstat(real.name, dir_fd=parent).st_mode)
+            if is_directory and not (self._left_out or self._is_lenient):
+                found = self._scan_once(parent, str(real))
+            else:
+                found = self._scan(parent, str(real)).entries
             if top == str(real):
                 return found
             return {rebased(each, str(real), top): entry for each, entry in found.items()}
         return {}
+
+    def _scan_once(self, parent: int, real: str) -> dict[str, Entry]:
+        """Read a directory only if it has changed since an earlier step of the push has read it."""
+        stamp = stamp_of_trees([real])
+        with_room = None if stamp is None else (stamp, self._bytes_left, self._entries_left)
+        scan = briefly(("tree", real), with_room, partial(self._scan, parent, real))
+        self._bytes_left = scan.bytes_left
+        self._entries_left = scan.entries_left
+        return dict(scan.entries)
+
+    def _scan(self, parent: int, real: str) -> _Scan:
+        entries: dict[str, Entry] = {}
+        self._walk(parent, real, 0, entries)
+        return _Scan(entries, self._bytes_left, self._entries_left)
 
     def parent(self, path: Path) -> Entry:
         return self._entry(path.stat(), b"", path)
@@ -311,11 +343,15 @@ class Reader:
         if found.st_size > self._bytes_left:
             raise _too_large(real, format_size(MAX_BYTES))
         is_held = MAX_BYTES - self._bytes_left + found.st_size <= SMALL_BYTES
+        read = partial(self._read, parent, real, is_held=is_held)
         if is_held:
-            entry = self._read(parent, real, is_held=True)
+            entry = briefly(("file", real), stamp_of_entry(found), read)
         else:
-            entry = described_once(real, found, lambda: self._read(parent, real, is_held=False))
-            entry = replace(entry, user=self._user(found.st_uid), group=self._group(found.st_gid))
+            entry = described_once(real, found, read)
+        user = self._user(found.st_uid)
+        group = self._group(found.st_gid)
+        if entry.user != user or entry.group != group:  # An account was renamed since.
+            entry = replace(entry, user=user, group=group)
         self._bytes_left -= len(entry.content)
         if self._bytes_left < 0:
             raise _too_large(real, format_size(MAX_BYTES))

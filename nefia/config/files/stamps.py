@@ -1,7 +1,10 @@
-"""Spares the reading of `files:` that have not changed, which a daemon repeats every few seconds.
+"""Spares the reading of `files:` that have not changed, which a push repeats at each step.
 
 Any change of a file's content, owners, mode or ACL sets its ctime, and so does a new or a lost name
 in a directory. So one `stat` of each entry tells whether an earlier result still holds.
+
+Small results are `remembered` for a long time, since a daemon looks for drift every few seconds.
+Large ones, such as a whole tree, are kept only `briefly`: for the steps of one push.
 """
 
 import os
@@ -15,7 +18,12 @@ from typing import cast
 from nefia.config.files.sets import BYTECODE, MAX_ENTRIES, Entry
 
 SETTLED_SECONDS = 2.0
-"""A file that is younger may change again without another ctime, since that clock is coarse."""
+"""A file that is younger may change again without another ctime, since that clock is coarse.
+Some file systems count whole seconds, and one write to a large file takes a while."""
+SMALL_SETTLED_SECONDS = 0.03
+"""The same for a small file whose ctime has fractions. The kernel's tick is at most 10 ms."""
+SMALL_FILE_BYTES = 64 * 1024
+BRIEF_SECONDS = 60
 KEPT_SECONDS = 900
 """How long a result is trusted at most. It also depends on the names of users and groups, which
 may come from elsewhere than `ACCOUNTS`."""
@@ -27,6 +35,46 @@ MAX_REMEMBERED = 256
 _described: dict[str, tuple[tuple[int, ...], Entry]] = {}
 """The last description of each file that is not held in memory, after its stamp, by real path."""
 _verified: set[Hashable] = set()
+_brief: dict[int, dict[Hashable, tuple[Hashable, object]]] = {}
+"""The results of `briefly` by their keys, each after its stamp, under the number of this minute."""
+
+
+def briefly[T](key: Hashable, stamp: Hashable, compute: Callable[[], T]) -> T:
+    """Return `compute()`, from a recent call with this key if that had the same stamp.
+
+    A stamp of None matches no other. The result may be large, and must not be changed.
+    """
+    results = _brief_results()
+    known = results.get(key)
+    if known is not None and known[0] == stamp:
+        return cast(T, known[1])
+    result = compute()
+    if stamp is not None:
+        results[key] = stamp, result
+    return result
+
+
+def _brief_results() -> dict[Hashable, tuple[Hashable, object]]:
+    """Return the results of this minute, and free the older ones."""
+    minute = int(time.clock_gettime(time.CLOCK_MONOTONIC) // BRIEF_SECONDS)
+    if minute not in _brief:
+        _brief.clear()
+    return _brief.setdefault(minute, {})
+
+
+def stamp_of_entry(found: os.stat_result) -> tuple[int, ...] | None:
+    """Return a value that changes with the file, or None if the next change might not show."""
+    if _is_settled(found, time.clock_gettime(time.CLOCK_REALTIME)):
+        return found.st_dev, found.st_ino, found.st_ctime_ns
+    return None
+
+
+def _is_settled(found: os.stat_result, now: float) -> bool:
+    age = now - found.st_ctime
+    if age >= SETTLED_SECONDS:
+        return True
+    is_precise = found.st_ctime_ns % 10**9 != 0 and found.st_size <= SMALL_FILE_BYTES
+    return is_precise and age >= SMALL_SETTLED_SECONDS
 
 
 def described_once(real: str, found: os.stat_result, describe: Callable[[], Entry]) -> Entry:
@@ -34,12 +82,11 @@ def described_once(real: str, found: os.stat_result, describe: Callable[[], Entr
 
     A push looks at the disk about ten times, and most of an application stays as it was.
     """
-    stamp = found.st_dev, found.st_ino, found.st_ctime_ns
+    stamp = stamp_of_entry(found)
     if (known := _described.get(real)) and known[0] == stamp:
         return known[1]
-    is_settled = found.st_ctime <= time.clock_gettime(time.CLOCK_REALTIME) - SETTLED_SECONDS
     entry = describe()
-    if is_settled:
+    if stamp is not None:
         if real not in _described and len(_described) >= MAX_ENTRIES:
             _described.clear()
         _described[real] = stamp, entry
@@ -72,7 +119,8 @@ def remembered[T](paths: Iterable[str], read: Callable[..., T], *arguments: Hash
 
     The result must be small, and must not be changed. Blocks.
     """
-    stamp = _stamp_of(paths)
+    _brief_results()  # An idle daemon comes by here, and so frees what its last push has needed.
+    stamp = stamp_of_trees(paths)
     if stamp is None:
         return read(*arguments)
     return cast(T, _result(read, arguments, stamp))
@@ -83,8 +131,11 @@ def _result(read: Callable[..., object], arguments: tuple[Hashable, ...], _stamp
     return read(*arguments)
 
 
-def _stamp_of(paths: Iterable[str]) -> int | None:
-    """Return None if the next change might not show, or if there are too many entries to tell."""
+def stamp_of_trees(paths: Iterable[str]) -> int | None:
+    """Return a value that changes with anything at or below these paths.
+
+    Return None if the next change might not show, or if there are too many entries to tell.
+    """
     now = time.clock_gettime(time.CLOCK_REALTIME)
     facts: list[object] = [now // KEPT_SECONDS]
     try:
@@ -95,7 +146,7 @@ def _stamp_of(paths: Iterable[str]) -> int | None:
                 continue
             facts += [(it.st_mode, it.st_uid, it.st_gid) for it in map(os.stat, real.parents)]
             for count, found in enumerate(_statuses(real)):
-                if count >= MAX_ENTRIES or found.st_ctime > now - SETTLED_SECONDS:
+                if count >= MAX_ENTRIES or not _is_settled(found, now):
                     return None
                 facts.append(hash((found.st_dev, found.st_ino, found.st_ctime_ns)))
     except OSError:
@@ -109,7 +160,8 @@ def _statuses(top: Path) -> Iterator[os.stat_result]:
     waiting = [str(top)] if stat.S_ISDIR(found.st_mode) else []
     while waiting:
         with os.scandir(waiting.pop()) as entries:
-            for entry in (each for each in entries if each.name != BYTECODE):
-                yield entry.stat(follow_symlinks=False)
-                if entry.is_dir(follow_symlinks=False):
-                    waiting.append(entry.path)
+            for entry in entries:
+                if entry.name != BYTECODE:
+                    yield entry.stat(follow_symlinks=False)
+                    if entry.is_dir(follow_symlinks=False):
+                        waiting.append(entry.path)

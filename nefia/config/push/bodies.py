@@ -64,10 +64,14 @@ class Bodies:
     def path_of(self, name: bytes) -> Path:
         return self._directory / (name.hex() + BODY)
 
+    def was_verified(self, name: bytes) -> bool:
+        """Return whether this body was found whole a moment ago, and has not changed since."""
+        return is_verified(self.path_of(name))
+
     def has(self, body: Body) -> bool:
         """A push asks ten times. An installation still verifies each content that it takes."""
         path = self.path_of(body.name)
-        if is_verified(path):
+        if self.was_verified(body.name):
             return True
         if is_whole := body.is_at(path):
             note_verified(path)

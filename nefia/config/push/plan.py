@@ -14,6 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+import msgspec
 from attrs import evolve, frozen
 from ruamel.yaml.error import YAMLError
 
@@ -24,16 +25,18 @@ from nefia.base.secret_files import UnusableFile
 from nefia.base.text import format_size
 from nefia.config.environment import with_env_file
 from nefia.config.files import reading
+from nefia.config.files.body import is_large
 from nefia.config.files.data import DataRules, data_in
 from nefia.config.files.named import with_named_files
 from nefia.config.files.sets import FileSet, entries_of
+from nefia.config.files.stamps import briefly
 from nefia.config.kinds import problems
 from nefia.config.loader import load
 from nefia.config.parsing.services_block import services_block, services_in, with_services_of
 from nefia.config.parsing.writer import move_paths, with_paths
 from nefia.config.privacy import OWNER_AND_GROUP
 from nefia.config.push.bodies import Bodies
-from nefia.config.push.bundle import Bundle
+from nefia.config.push.bundle import Bundle, digest_of
 from nefia.config.push.replaced_keys import require_no_own_tunnel, require_no_replaced_key
 from nefia.config.schema.compose import ComposeConfig, companion_files, sections_of_projects
 from nefia.config.schema.top_level import Config
@@ -89,11 +92,7 @@ class PushPlan:
             for path, file in bundle.files.items()
         }
         services = there.sub(lambda _: here, bundle.services)
-        sets = bundle.file_sets
-        if body := bundle.body():
-            assert config.path is not None
-            sets = body.sets_at(os.path.realpath(Bodies(config.path).path_of(body.name)))
-        sets = tuple(each.without_bytecode().moved(bundle.directory, here) for each in sets)
+        sets = _sets_here(config, bundle)
         # Narrow the modes as the writer will, so that the plan equals the installed files. If that
         # fails, the writer reports the error.
         with suppress(NefiaError):
@@ -294,6 +293,27 @@ class PushPlan:
         listed = {os.path.normpath(str(path)) for path in section.get("files") or ()}
         sets = (each for each in self.file_sets if each.service == str(section["name"]))
         return [path for each in sets for path in each.paths if path not in listed]
+
+
+def _sets_here(config: Config, bundle: Bundle) -> tuple[FileSet, ...]:
+    """Return a bundle's sets with this node's paths, also for the contents in its body.
+
+    Each step of a push asks for those of two or three versions, so large ones are converted once.
+    """
+    assert config.path is not None
+    bodies = Bodies(config.path)
+    here = directory_of(config)
+
+    def converted() -> tuple[FileSet, ...]:
+        sets = bundle.file_sets
+        if body := bundle.body():
+            sets = body.sets_at(os.path.realpath(bodies.path_of(body.name)))
+        return tuple(each.without_bytecode().moved(bundle.directory, here) for each in sets)
+
+    if not is_large(bundle.file_sets):
+        return converted()
+    key = "sets", digest_of(msgspec.msgpack.encode(bundle.file_sets))
+    return briefly(key, (bundle.directory, here, os.path.realpath(here)), converted)
 
 
 @frozen

@@ -16,7 +16,7 @@ import trio
 from nefia.base.errors import NefiaError, NotFound, PeerUnreachable, Permission
 from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.config.files.body import Body
-from nefia.config.push.bodies import body_named_by
+from nefia.config.push.bodies import BodyName, body_named_by
 from nefia.config.push.bundle import MAX_BUNDLE_BYTES, Bundle, digest_of
 from nefia.config.push.history import History
 from nefia.config.push.store import PushStore, Version
@@ -169,11 +169,14 @@ class Bundles:
         return body if body and self.store.bodies.has(body) else None
 
     async def _lacking_body(self, data: bytes) -> Body | None:
-        def lacking() -> Body | None:
+        def lacking(name: BodyName) -> Body | None:
+            if self.store.bodies.was_verified(name.digest):  # That spares the decoding.
+                return None
             body = Bundle.decode(data).body()
             return None if body is None or self.store.bodies.has(body) else body
 
-        return await self._in_thread(lacking) if body_named_by(data) else None
+        name = body_named_by(data)
+        return await self._in_thread(lacking, name) if name else None
 
     async def send_body(self, peer: str, name: bytes, offset: int) -> Answer:
         """Answer a `FetchBody`. Raises NotFound and Permission."""

@@ -6,13 +6,15 @@ Each request's docstring says what the receiver does. The package's docstring ha
 
 from typing import Any, TypeAlias
 
-from attrs import frozen
+from attrs import field, frozen
 
 from nefia.base.errors import NotMember, OutcomeUnknown, PeerUnreachable, Permission
+from nefia.base.feature_levels import LEVEL_OF_0_12
 from nefia.config.files.contents import PIECE_BYTES
 from nefia.config.push.store import Kept
 from nefia.net.call import Call, UnknownCall
 from nefia.node.node import Node
+from nefia.node.placement.member_health import Attachment
 from nefia.state.records import Statement
 
 CHUNK_BYTES = PIECE_BYTES
@@ -21,45 +23,46 @@ MAX_ANSWER_BYTES = CHUNK_BYTES + 4096
 UNREACHABLE = (PeerUnreachable, OutcomeUnknown)
 """The errors of a member that has not answered."""
 UNDONE = "was changed here, and that is undone: "
-"""Precedes a file or a service among the `lines` of a `Check`: see `config.push.local_changes`."""
 LEFT = "is no longer copied, and stays here: "
-"""Precedes a path among those `lines`, which a service no longer has in its `files:`."""
+"""How a preview's lines about `Findings.undone` and `Findings.left` begin."""
 
 
 @frozen
-class Check:
-    """Validate the sender's bundle, and answer with the `lines` of what it would change."""
+class Review:
+    """Validate a bundle, and answer with this member's `Findings`. It changes nothing."""
 
     statement: Statement
+    is_fallback: bool = False
+    """It is the stored rollback with which the leader is about to go back. Otherwise it is the
+    sender's bundle, and the statement is signed only for a check."""
 
 
 @frozen
-class Compare:
-    """Answer with the files that the bundle's services run, and that it does not copy.
+class Findings:
+    """What a version would do on one server."""
 
-    Each of the `lines` is a digest, a space and a path, as `sha256sum` prints them.
-    """
+    changes: tuple[str, ...] = ()
+    """The lines of the preview. There are none if the version changes nothing there."""
+    undone: tuple[str, ...] = ()
+    """The files and services that were changed there, and whose change the version would undo
+    (`config.push.local_changes`)."""
+    left: tuple[str, ...] = ()
+    """The paths that a service no longer has in its `files:`, and that stay there."""
+    uncopied: dict[str, str] = field(factory=dict)
+    """The digests of the files that the services run, and that the version does not copy."""
+    attachments: tuple[Attachment, ...] = ()
+    """Where the version's virtual IPs would be."""
+    is_witness: bool = False
 
-    statement: Statement
-
-
-@frozen
-class Locate:
-    """Answer with where the bundle's virtual IPs would be: `data` has each `Attachment` in JSON."""
-
-    statement: Statement
+    def preview(self) -> list[str]:
+        """Return all lines that the operator is shown."""
+        undone = (UNDONE + each for each in self.undone)
+        return [*self.changes, *undone, *(LEFT + path for path in self.left)]
 
 
 @frozen
 class Store:
     """Make the sender's bundle durable. The `lines` name the services that it would change."""
-
-    statement: Statement
-
-
-@frozen
-class ReviewFallback:
-    """Like `Check`, for the stored rollback with which the leader is about to go back."""
 
     statement: Statement
 
@@ -114,9 +117,16 @@ class KeptVersions:
 
 LIST_KEPT = Call(61, ListKept, KeptVersions, max_answer_bytes=16 * 1024)
 
-Request: TypeAlias = (
-    Check | Compare | Locate | Store | ReviewFallback | Fetch | FetchBody | Await | Confirm
+REVIEW = Call(
+    72,
+    Review,
+    Findings,
+    level=LEVEL_OF_0_12,
+    max_bytes=MAX_REQUEST_BYTES,
+    max_answer_bytes=2 * MAX_ANSWER_BYTES,
 )
+
+Request: TypeAlias = Store | Fetch | FetchBody | Await | Confirm
 CALLS: dict[type[Request], Call[Any, Answer]] = {
     kind: Call(
         number,
@@ -128,14 +138,10 @@ CALLS: dict[type[Request], Call[Any, Answer]] = {
         changes=kind is Store,
     )
     for number, kind, level in (
-        (20, Check, 3),
         (21, Store, 3),
         (22, Fetch, 3),
         (23, Await, 3),
         (60, Confirm, 4),
-        (63, ReviewFallback, 12),
-        (69, Locate, 11),
-        (70, Compare, 12),  # It was 62 up to 0.10.0, whose answers mean something else.
         (71, FetchBody, 12),
     )
 }
@@ -143,8 +149,12 @@ CALLS: dict[type[Request], Call[Any, Answer]] = {
 
 async def ask(node: Node, peer: str, request: Request, seconds: float) -> Answer:
     """Send a request to another member. Raises its error, and like `Calls.ask`."""
+    return await call(node, peer, CALLS[type(request)], request, seconds)
+
+
+async def call[Q, A](node: Node, peer: str, kind: Call[Q, A], request: Q, seconds: float) -> A:
     try:
-        return await node.calls.ask(peer, CALLS[type(request)], request, seconds)
+        return await node.calls.ask(peer, kind, request, seconds)
     except NotMember:
         # A node that has just joined has yet to get the log. It catches up like one that is down.
         raise PeerUnreachable("it does not know this node as a member yet") from None

@@ -15,7 +15,6 @@ from typing import TypeAlias, assert_never
 
 import structlog
 import trio
-from attrs import evolve
 
 from nefia.api.remarks import Remark
 from nefia.api.status import ConfigVersions
@@ -26,19 +25,13 @@ from nefia.base.errors import (
     Permission,
     ShuttingDown,
 )
-from nefia.base.text import printable
 from nefia.config import Config
 from nefia.config.files import writer
-from nefia.config.files.data import MAX_NAMED, refuse
-from nefia.config.push import amendments, local_changes, uncopied, uploads
+from nefia.config.push import amendments, uploads
 from nefia.config.push.bundle import KIND, Bundle, check_audience
-from nefia.config.push.changes import describe
 from nefia.config.push.draft import data_after_rollback
 from nefia.config.push.installation import (
     Installation,
-    entries_at,
-    left_out_by_rollback,
-    stored_plan,
 )
 from nefia.config.push.loaded import Loaded
 from nefia.config.push.plan import PushPlan
@@ -46,34 +39,30 @@ from nefia.config.push.store import Version
 from nefia.config.service_files import File
 from nefia.node.node import Node
 from nefia.provisioning.clocks_and_io import Surroundings
-from nefia.provisioning.push import messages
+from nefia.provisioning.push import messages, older_checks
 from nefia.provisioning.push.bundles import Bundles
 from nefia.provisioning.push.collector import Collector
 from nefia.provisioning.push.installer import Installer
 from nefia.provisioning.push.messages import (
     Answer,
     Await,
-    Check,
-    Compare,
     Confirm,
     Fetch,
     FetchBody,
-    Locate,
+    Findings,
     Request,
-    ReviewFallback,
+    Review,
     Store,
 )
 from nefia.provisioning.push.requirements import (
-    attachments_of,
-    new_obstacles,
     require_accepted,
     why_new_units_cannot_run,
 )
+from nefia.provisioning.push.review import Reviewed, Reviewer
 from nefia.provisioning.statements import Statements
 from nefia.state.records import Statement
 from nefia.tls.operator_key import require_signed
 
-MAX_WARNING_CHARACTERS = 2000
 FIRST_RETRY_SECONDS = 0.25
 MAX_RETRY_SECONDS = 5.0
 AWAIT_SECONDS = 15.0
@@ -179,6 +168,10 @@ class Receiver:
             node = self._node()
             for call in messages.CALLS.values():
                 node.calls.serve(call, self.perform)
+            node.calls.serve(messages.REVIEW, self.review)
+            older = older_checks.OlderChecks(self.review)
+            for call in older_checks.CALLS.values():
+                node.calls.serve(call, older.answer)
             node.calls.serve(messages.LIST_KEPT, self.collector.answer)
             if not self._has_started:
                 await self.note_reload()
@@ -306,20 +299,11 @@ class Receiver:
     async def perform(self, peer: str, request: Request) -> Answer:
         """Perform the request of a member, which may be this node. Raises NefiaError."""
         match request:
-            case Check(statement) | Store(statement):
-                await self.verify(statement, is_check=isinstance(request, Check))
+            case Store(statement):
+                await self.verify(statement, is_check=False)
                 if not self._node().may_lead:
                     return Answer(is_witness=True)
-                if isinstance(request, Check):
-                    self.bundles.require_may_lead(peer)  # The answer quotes the files.
-                    return await self._check(peer, statement)
                 return await self._keep(peer, version_of(statement))
-            case ReviewFallback(statement):
-                return await self._review_fallback(peer, statement)
-            case Compare(statement):
-                return await self._compare(peer, statement)
-            case Locate(statement):
-                return await self._locate(peer, statement)
             case Fetch(number, digest, offset):
                 return await self.bundles.send(peer, Version(number, digest), offset)
             case FetchBody(name, offset):
@@ -339,119 +323,55 @@ class Receiver:
         audience = check_audience(cluster_id) if is_check else cluster_id
         await self.bundles.on_disk(require_signed, self._statements.directory, audience, statement)
 
-    async def _check(self, peer: str, statement: Statement) -> Answer:
+    async def review(self, peer: str, request: Review) -> Findings:
+        """Perform the `Review` of a member, which may be this node. Raises NefiaError."""
+        await self.verify(request.statement, is_check=not request.is_fallback)
+        if not self._node().may_lead:
+            return Findings(is_witness=True)
+        self.bundles.require_may_lead(peer)  # The answer quotes the files.
+        if request.is_fallback:
+            return await self._review_fallback(request.statement)
+        return await self._review_push(peer, request.statement)
+
+    async def _review_push(self, peer: str, statement: Statement) -> Findings:
         data = await self.bundles.fetch(version_of(statement), [peer])
-        config = self._config()
-        if (files := await self.bundles.on_disk(self._amended_files, data)) is not None:
-            return await self._check_amendment(data, files)
-        cluster_id = self._node().cluster_id
-        # A rollback on the leader is meant to undo the edits there.
-        is_leader = self._node().node_id == self._node().leader_id != peer
-        plan, pushed, lines = await self.bundles.on_disk(self._review, config, data, is_leader)
-        await self._node().check_change(config.services, pushed.services, plan.tunnel_files())
-        if why := await why_new_units_cannot_run(config, pushed):
-            raise InvalidConfiguration(why)
-        if plan.file_sets:
-            await self._outside.in_thread(writer.check, config, cluster_id, statement, data)
-        return Answer(lines=tuple(lines))
-
-    async def _check_amendment(self, data: bytes, files: dict[Path, File]) -> Answer:
-        config = self._config()
-        plan, lines = await self.bundles.on_disk(
-            lambda: amendments.review(config, Bundle.decode(data), files)
-        )
-        tunnel_files = evolve(plan, files=files, file_sets=()).tunnel_files()
-        await self._node().check_change(config.services, config.services, tunnel_files)
-        return Answer(lines=tuple(lines))
-
-    async def _review_fallback(self, peer: str, statement: Statement) -> Answer:
-        await self.verify(statement, is_check=False)
         node = self._node()
-        if not node.may_lead:
-            return Answer(is_witness=True)
-        self.bundles.require_may_lead(peer)
-        data = await self._obtain(version_of(statement))
-        config = self._config()
-        plan, _, lines = await self.bundles.on_disk(self._review, config, data, node.leads)
-        require_accepted(node, *await self.bundles.on_disk(data_after_rollback, config, plan))
-        return Answer(lines=tuple(lines))
+        # A rollback on the leader is meant to undo the edits there.
+        reviewer = self._reviewer(keeps_edits=node.node_id == node.leader_id != peer)
+        config = reviewer.config
 
-    def _review(
-        self, config: Config, data: bytes, is_leader: bool
-    ) -> tuple[PushPlan, Config, list[str]]:
-        """Validate a bundle, and return its plan, configuration and diff. Raises NefiaError."""
-        self.bundles.store.finish()
-        bundle = Bundle.decode(data)
-        plan = PushPlan.of(config, bundle)
-        plan.writes(config)
-        refuse(plan.data(config))
-        loaded, lacking, faults = plan.validate(config)
-        present = PushPlan.present(config, plan)
-        if obstacles := new_obstacles(config, loaded, lacking, self.loaded.edited(present), faults):
-            is_missing = any(each.endswith("does not exist") for each in obstacles)
-            hint = "create it there, or name it in the service's files: to have it copied"
-            raise InvalidConfiguration("\n".join(obstacles), hint=hint if is_missing else "")
-        found = entries_at(config, plan)
-        stored = uploads.Uploads.of(
-            config, self.bundles.history(), plan, found, is_leader=self._node().leads
-        )
-        plan = stored.added_to(plan)
-        lines = describe(present, plan)
-        if lines:
-            lines[:0] = (
-                printable(each, MAX_WARNING_CHARACTERS) for each in stored.warnings(config)
-            )
-            undone = self._undone(config, present, plan, is_leader)
-            undone = [each for each in undone if each not in stored.known]
-            lines += (messages.UNDONE + printable(each) for each in undone[:MAX_NAMED])
-            left = local_changes.left_behind(config.services, plan)
-            lines += dict.fromkeys(messages.LEFT + path for path in left)
-        if lines and bundle.rollback_of:
-            lines += left_out_by_rollback(config, self.bundles.history(), bundle.rollback_of, plan)
-        return plan, loaded, lines
-
-    def _undone(
-        self, config: Config, present: PushPlan, coming: PushPlan, is_leader: bool
-    ) -> list[str]:
-        pushed = stored_plan(config, self.bundles.history(), self.bundles.store.installed())
-        base = pushed or self.loaded.earliest() or present
-        return [
-            *local_changes.deleted(pushed, base, present, coming, is_leader=is_leader),
-            *local_changes.overwritten(base, present, coming, is_leader=is_leader),
-        ]
-
-    async def _compare(self, peer: str, statement: Statement) -> Answer:
-        """The paths come from the signed bundle, so no member can ask about any other file."""
-        await self.verify(statement, is_check=True)
-        if not self._node().may_lead:
-            return Answer(is_witness=True)
-        self.bundles.require_may_lead(peer)
-        data = await self.bundles.fetch(version_of(statement), [peer])
-
-        def digests() -> dict[str, str]:
+        def review() -> Reviewed:
             bundle = Bundle.decode(data)
-            config = self._config()
-            plan = PushPlan.of(config, bundle)
-            services = plan.validate(config)[0].services
-            declared = plan.data_rules(config).accepted
-            return uncopied.digests(plan, services, declared, bundle.salt)
+            files = amendments.files_to_write(config, bundle, self.in_force)
+            if files is None:
+                return reviewer.of_version(bundle, compares=True)
+            return reviewer.of_amendment(bundle, files)
 
-        found = await self.bundles.on_disk(digests)
-        return Answer(lines=tuple(f"{digest} {path}" for path, digest in found.items()))
+        found = await self.bundles.on_disk(review)
+        await node.check_change(config.services, found.pushed.services, found.plan.tunnel_files())
+        if why := await why_new_units_cannot_run(config, found.pushed):
+            raise InvalidConfiguration(why)
+        if found.plan.file_sets:
+            await self._outside.in_thread(writer.check, config, node.cluster_id, statement, data)
+        return found.findings
 
-    async def _locate(self, peer: str, statement: Statement) -> Answer:
-        await self.verify(statement, is_check=True)
-        if not self._node().may_lead:
-            return Answer(is_witness=True)
-        self.bundles.require_may_lead(peer)
-        data = await self.bundles.fetch(version_of(statement), [peer])
+    async def _review_fallback(self, statement: Statement) -> Findings:
+        data = await self._obtain(version_of(statement))
+        node = self._node()
+        reviewer = self._reviewer(keeps_edits=node.leads)
+        on_disk = self.bundles.on_disk
+        found = await on_disk(lambda: reviewer.of_version(Bundle.decode(data), compares=False))
+        require_accepted(node, *await on_disk(data_after_rollback, reviewer.config, found.plan))
+        return found.findings
 
-        def locate() -> bytes:
-            config = self._config()
-            pushed, _, _ = PushPlan.of(config, Bundle.decode(data)).validate(config)
-            return attachments_of(pushed)
-
-        return Answer(data=await self.bundles.on_disk(locate))
+    def _reviewer(self, *, keeps_edits: bool) -> Reviewer:
+        return Reviewer(
+            config=self._config(),
+            history=self.bundles.history(),
+            loaded=self.loaded,
+            is_leader=self._node().leads,
+            keeps_edits=keeps_edits,
+        )
 
     async def _keep(self, peer: str, version: Version) -> Answer:
         accepted = version_of(self._statements.accepted(KIND))

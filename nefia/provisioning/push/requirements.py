@@ -6,10 +6,8 @@ An example is a program that is not installed, or an interface that does not exi
 
 import os
 from collections.abc import Container, Iterable, Mapping, Sequence
-from contextlib import suppress
 from pathlib import Path
 
-import msgspec
 from attrs import evolve
 
 from nefia.api.remarks import Fault
@@ -83,17 +81,10 @@ async def why_new_units_cannot_run(running: Config, pushed: Config) -> str:
     return await why_cannot_run(sorted(_units_of(pushed) - _units_of(running)))
 
 
-def attachments_of(pushed: Config) -> bytes:
-    """Return a server's answer to `Locate`. Blocks."""
-    return msgspec.json.encode(placement.own_attachments(pushed))
-
-
-def require_one_link(config: Config, node: Node, answers: Mapping[str, bytes]) -> None:
+def require_one_link(
+    config: Config, node: Node, by_node: Mapping[str, Sequence[Attachment]]
+) -> None:
     """Raise InvalidConfiguration if the push would put a virtual IP on another link on a server."""
-    by_node = {}
-    for name, data in answers.items():
-        with suppress(ValueError, msgspec.MsgspecError):  # Status still shows it afterwards.
-            by_node[name] = msgspec.json.decode(data, type=tuple[Attachment, ...])
     known = [fault for _, fault in misplaced(node.member_health)]
     machine_faults.refuse(config, (it for it in placement.compared(by_node) if it not in known))
 

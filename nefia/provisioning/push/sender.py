@@ -10,9 +10,9 @@ push is noted on disk as *pending* until the commit, so that `run` can finish it
 import math
 import os
 import shlex
-from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import TypeAlias
+from functools import partial
 
 import structlog
 import trio
@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
 from nefia.api.pushes import ConfigCheck, ConfigPush, ConfigTrials, PushChecked, Pushed, SignedFiles
+from nefia.base import race
 from nefia.base.caller import caller_user, describe_caller, set_caller
 from nefia.base.errors import (
     Conflict,
@@ -43,17 +44,15 @@ from nefia.config.push.source import Source
 from nefia.config.push.store import Version
 from nefia.node.node import Node
 from nefia.provisioning.clocks_and_io import Surroundings
-from nefia.provisioning.push import messages
+from nefia.provisioning.push import messages, older_checks
 from nefia.provisioning.push.messages import (
     UNREACHABLE,
     Answer,
     Await,
-    Check,
-    Compare,
     Confirm,
-    Locate,
+    Findings,
     Request,
-    ReviewFallback,
+    Review,
     Store,
 )
 from nefia.provisioning.push.receiver import AWAIT_SECONDS, VALIDATION_SECONDS, Receiver, version_of
@@ -82,7 +81,7 @@ surprise the operator."""
 UPGRADE_HINT = "upgrade all members first; nefia cluster members -o wide has their versions"
 TRANSIENT = (*BETWEEN_LEADERS, OutcomeUnknown, Overloaded)
 
-Answers: TypeAlias = dict[str, Answer | NefiaError]
+type Answers[T] = Mapping[str, T | NefiaError]
 
 _log = structlog.get_logger("nefia.push")
 
@@ -119,9 +118,8 @@ class Sender:
             drafted = await self._draft(statement, source)
             self._bundles.offered[statement.body] = drafted.data
             try:
-                answers = await self._ask_all(Check(statement), _patience(drafted, validates=True))
-                unequal = await self._unequal_files(statement, _patience(drafted))
-                located = _with_files(await self._ask_all(Locate(statement), _patience(drafted)))
+                seconds = _patience(drafted, validates=True) + uncopied.WHOLE_SECONDS
+                answers = await self._review(Review(statement), seconds)
             finally:
                 del self._bundles.offered[statement.body]
         refusals = {
@@ -140,12 +138,15 @@ class Sender:
             raise InvalidConfiguration(
                 f"the push is refused by {', '.join(refusals)}:\n{_listed(refusals)}", hint=hint
             )
-        require_one_link(self._config(), self._node(), {n: it.data for n, it in located.items()})
-        changes = {name: [*each.lines] for name, each in _with_files(answers).items()}
+        findings = _with_files(answers)
+        attachments = {name: each.attachments for name, each in findings.items()}
+        require_one_link(self._config(), self._node(), attachments)
         if not source.force:
-            _require_nothing_undone(changes)
+            _require_nothing_undone(findings)
         if not (source.force or source.rollback_of):
-            await self._bundles.on_disk(_require_deleted_everywhere, changes)
+            await self._bundles.on_disk(_require_deleted_everywhere, findings)
+        changes = {name: each.preview() for name, each in findings.items()}
+        unequal = uncopied.differing([each.uncopied for each in findings.values()])
         absent = [name for name, each in answers.items() if isinstance(each, NefiaError)]
         is_same = drafted.changes == [] and not any(changes.values())
         is_retry = is_same and await self._has_failed()  # The cause may be gone by now.
@@ -173,14 +174,6 @@ class Sender:
                 states = {each.version: each.state for each in known.trials}
                 return states.get(trial.version) == "failed"
         return trial.state == "failed"
-
-    async def _unequal_files(self, statement: Statement, seconds: float) -> list[str]:
-        """Return the files that the services run, that differ, and that the push does not copy."""
-        servers = []
-        for answer in _with_files(await self._ask_all(Compare(statement), seconds)).values():
-            parts = [line.partition(" ") for line in answer.lines]
-            servers.append({path: digest for digest, _, path in parts})
-        return uncopied.differing(servers)
 
     async def _is_confirmed(self, number: int, absent: Sequence[str]) -> bool:
         """Return whether all members but the absent ones run this version."""
@@ -283,13 +276,12 @@ class Sender:
 
         A standby that finds the files invalid keeps its own, which harms nobody.
         """
-        answers = await self._ask_all(ReviewFallback(fallback))
+        answers = await self._review(Review(fallback, is_fallback=True), STEP_SECONDS)
         own = answers.get(self._node().node_id)
         if isinstance(own, NefiaError):
             return f"a rollback would be refused: {own.message}"
-        changes = {name: each.lines for name, each in _with_files(answers).items()}
         try:
-            _require_nothing_undone(changes)
+            _require_nothing_undone(_with_files(answers))
         except Conflict as refusal:
             return f"a rollback would need --force: {refusal.message}"
         return ""
@@ -380,7 +372,7 @@ class Sender:
         if not await node.replica.until(lambda: bool(node.leader_id), LEADER_SECONDS):
             raise node.replica.not_leader()
 
-    def _require_majority(self, answers: Answers) -> None:
+    def _require_majority(self, answers: Answers[Answer | Findings]) -> None:
         """Raise NoQuorum unless every majority of the voters has a server that has answered.
 
         Otherwise a server could be elected with the votes of witnesses, and find the files nowhere.
@@ -401,51 +393,61 @@ class Sender:
 
     async def _ask_all(
         self, request: Request, seconds: float = STEP_SECONDS, *, but: Container[str] = ()
-    ) -> Answers:
-        """Send `request` to all members at once, including this node."""
-        node = self._node()
-        own_id = node.node_id
-        answers: dict[str, Answer | NefiaError] = {}
+    ) -> Answers[Answer]:
+        async def ask(name: str) -> Answer:
+            if name == self._node().node_id:
+                return await self._receiver.perform(name, request)
+            return await messages.ask(self._node(), name, request, seconds)
 
-        async def ask(name: str) -> None:
+        return await self._from_all(ask, but)
+
+    async def _review(self, request: Review, seconds: float) -> Answers[Findings]:
+        node = self._node()
+
+        async def ask(name: str) -> Findings:
+            if name == node.node_id:
+                return await self._receiver.review(name, request)
+            if node.calls.knows(name, messages.REVIEW):
+                return await messages.call(node, name, messages.REVIEW, request, seconds)
+            return await older_checks.review(node, name, request, seconds)
+
+        return await self._from_all(ask, but=())
+
+    async def _from_all[T](
+        self, ask: Callable[[str], Awaitable[T]], but: Container[str]
+    ) -> Answers[T]:
+        """Ask all members at once, including this node.
+
+        It gives up on a member when the connection to that ends. One that has just lost its power
+        would otherwise cost the whole time limit.
+        """
+        node = self._node()
+        answers: dict[str, T | NefiaError] = {}
+
+        async def answer_of(name: str) -> T | NefiaError:
             try:
-                if name == own_id:
-                    answers[name] = await self._receiver.perform(name, request)
-                else:
-                    answers[name] = await self._ask_while_connected(name, request, seconds)
+                return await ask(name)
             except NefiaError as error:
-                answers[name] = error
+                return error
+
+        async def until_unreachable(name: str) -> T | NefiaError:
+            while node.certificate_of(name):  # The mesh has no event for this.
+                await self._outside.sleep(RETRY_SECONDS)
+            return PeerUnreachable("it is not reachable")
+
+        async def collect(name: str) -> None:
+            if name == node.node_id:
+                answers[name] = await answer_of(name)
+            elif node.certificate_of(name):
+                waits = partial(answer_of, name), partial(until_unreachable, name)
+                answers[name] = await race.first(*waits)
+            else:
+                answers[name] = await until_unreachable(name)
 
         async with trio.open_nursery() as nursery:
             for name in sorted(each for each in node.configuration.ids if each not in but):
-                nursery.start_soon(ask, name)
+                nursery.start_soon(collect, name)
         return dict(sorted(answers.items()))
-
-    async def _ask_while_connected(self, name: str, request: Request, seconds: float) -> Answer:
-        """Ask one member, and give up when its connection ends.
-
-        A member that has just lost its power would otherwise cost the whole time limit.
-        """
-        answer: Answer | NefiaError = PeerUnreachable("it is not reachable")
-
-        async def ask() -> None:
-            nonlocal answer
-            try:
-                answer = await messages.ask(self._node(), name, request, seconds)
-            except NefiaError as error:
-                answer = error
-            nursery.cancel_scope.cancel()
-
-        node = self._node()
-        async with trio.open_nursery() as nursery:
-            if node.certificate_of(name):
-                nursery.start_soon(ask)
-            while node.certificate_of(name):  # The mesh has no event for this.
-                await self._outside.sleep(RETRY_SECONDS)
-            nursery.cancel_scope.cancel()
-        if isinstance(answer, NefiaError):
-            raise answer
-        return answer
 
 
 def _patience(drafted: Draft, *, validates: bool = False) -> float:
@@ -469,8 +471,9 @@ def needed_holders(servers: int, voters: int) -> int:
     return max(majority_of_servers, min(servers, in_every_majority))
 
 
-def _require_nothing_undone(changes: Mapping[str, Sequence[str]]) -> None:
-    if undone := _marked(changes, messages.UNDONE):
+def _require_nothing_undone(findings: Mapping[str, Findings]) -> None:
+    lines = (f"  {name}: {each}" for name, found in findings.items() for each in found.undone)
+    if undone := "\n".join(lines):
         raise Conflict(
             "this would delete or overwrite what a service or an operator has changed on a server, "
             f"and what no push has copied:\n{undone}",
@@ -479,20 +482,15 @@ def _require_nothing_undone(changes: Mapping[str, Sequence[str]]) -> None:
         )
 
 
-def _require_deleted_everywhere(changes: Mapping[str, Sequence[str]]) -> None:
+def _require_deleted_everywhere(findings: Mapping[str, Findings]) -> None:
     """Raise Conflict if a path that this node has deleted would stay on another server. Blocks.
 
     No push deletes it, since it may be a package's file that nefia has only overwritten.
     """
-    left = [
-        (name, line.removeprefix(messages.LEFT))
-        for name, lines in changes.items()
-        for line in lines
-        if line.startswith(messages.LEFT)
-    ]
     commands = [
         f"  on {name}: rm -r {shlex.quote(path)}"
-        for name, path in left
+        for name, found in findings.items()
+        for path in found.left
         if not os.path.lexists(path)
     ]
     if commands:
@@ -503,19 +501,9 @@ def _require_deleted_everywhere(changes: Mapping[str, Sequence[str]]) -> None:
         )
 
 
-def _marked(changes: Mapping[str, Sequence[str]], mark: str) -> str:
-    """List the lines that begin with `mark`, each after its server."""
-    return "\n".join(
-        f"  {name}: {line.removeprefix(mark)}"
-        for name, lines in changes.items()
-        for line in lines
-        if line.startswith(mark)
-    )
-
-
-def _with_files(answers: Answers) -> dict[str, Answer]:
+def _with_files[T: Answer | Findings](answers: Answers[T]) -> dict[str, T]:
     """Return the successful answers, without those of witnesses."""
-    return {n: it for n, it in answers.items() if isinstance(it, Answer) and not it.is_witness}
+    return {n: it for n, it in answers.items() if not (isinstance(it, NefiaError) or it.is_witness)}
 
 
 def _listed(errors: Mapping[str, NefiaError]) -> str:

@@ -18,8 +18,8 @@ from nefia.base.errors import (
     Permission,
 )
 from nefia.config.push.bundle import KIND
-from nefia.provisioning.push import bundles, messages, receiver, sender
-from nefia.provisioning.push.messages import Answer, Check, Fetch, Store
+from nefia.provisioning.push import bundles, messages, older_checks, receiver, sender
+from nefia.provisioning.push.messages import REVIEW, Answer, Fetch, Review, Store
 from nefia.state.commands import PutStatement
 from nefia.tls import operator_key
 from nefia.tls.keystore import OPERATOR_PIN, write_files
@@ -217,9 +217,18 @@ async def test_files_must_be_durable_on_a_majority_of_the_servers(machines):
         await messages.ask(machines.up["n3"].node, "n1", Fetch(1, statement.body, 0), 1)
     machines.up["n3"].node.member_health.update(may_lead=True)
     await machines.until(lambda: machines.up["n1"].node.member_health.report_of("n3").may_lead)
-    for request in (Fetch(1, statement.body, 0), Check(machines.signed("n1", 1, is_check=True))):
+    checked = machines.signed("n1", 1, is_check=True)
+    for call, request in (
+        (messages.CALLS[Fetch], Fetch(1, statement.body, 0)),
+        (REVIEW, Review(checked)),
+        *(
+            (call, kind(checked))
+            for kind, call in older_checks.CALLS.items()
+            if kind is not older_checks.ReviewFallback
+        ),
+    ):
         with pytest.raises(Permission, match="a witness gets no files"):
-            await messages.ask(machines.up["n3"].node, "n1", request, 1)
+            await messages.call(machines.up["n3"].node, "n1", call, request, 1)
     machines.up["n3"].node.member_health.update(may_lead=False)
     assert not any(b"second" in it for p, it in machines.files().items() if "n3" in p.parts)
 
@@ -239,9 +248,12 @@ async def test_a_member_cannot_make_others_write_what_was_not_signed(three, monk
     await three.push_script("n1", "third")
     three.edit("n1", "evil")
     node, checked = three.up["n1"].node, three.signed("n1", 3, is_check=True)
-    for request in (Store(checked), Store(evolve(old, version=3)), Check(old)):
+    for request in (Store(checked), Store(evolve(old, version=3))):
         with pytest.raises(Permission, match="signature"):
             await messages.ask(node, "n2", request, 1)
+    for request in (Review(old), Review(checked, is_fallback=True)):
+        with pytest.raises(Permission, match="signature"):
+            await messages.call(node, "n2", REVIEW, request, 1)
     with pytest.raises(Conflict, match="version 2 has been pushed"):
         await messages.ask(node, "n2", Store(old), 1)
 

@@ -35,9 +35,9 @@ async def test_a_feature_can_refuse_a_push_for_what_it_changes(machines):
 
 
 def test_a_server_that_marks_a_file_refuses_the_push():
-    sender._require_nothing_undone({"n2": ["file /srv/app/main.py: changed"]})
+    sender._require_nothing_undone({"n2": messages.Findings(("file /srv/app/main.py: changed",))})
     with pytest.raises(Conflict, match=r"(?s)n2.*/srv/app/main\.py"):
-        sender._require_nothing_undone({"n2": [f"{messages.UNDONE}/srv/app/main.py"]})
+        sender._require_nothing_undone({"n2": messages.Findings(undone=("/srv/app/main.py",))})
 
 
 def receiver(*, may_lead=True, **fields):
@@ -47,7 +47,8 @@ def receiver(*, may_lead=True, **fields):
 
 async def test_a_witness_fetches_no_files_to_locate_the_addresses():
     witness = receiver(may_lead=False)
-    assert await Receiver._locate(witness, "n1", "statement") == messages.Answer(is_witness=True)
+    found = await Receiver.review(witness, "n1", messages.Review("statement"))
+    assert found == messages.Findings(is_witness=True)
     witness.verify.assert_awaited_once_with("statement", is_check=True)
 
 
@@ -59,6 +60,7 @@ async def test_a_loaded_version_is_installed_although_a_service_compares_for_eve
             is_installing=True,
             problem="",
             why_not_installed=lambda: "it is still loading",
+            _installer=None,
             _outside=trio,
             _attempted=trio.Event(),
         )
@@ -118,6 +120,8 @@ async def test_a_member_that_was_never_met_is_not_asked_for_its_versions():
 
 
 def test_a_path_that_is_deleted_here_must_not_stay_on_another_server(tmp_path):
-    sender._require_deleted_everywhere({"n2": [f"{messages.LEFT}{tmp_path}"]})
+    sender._require_deleted_everywhere({"n2": messages.Findings(left=(str(tmp_path),))})
     with pytest.raises(Conflict, match=f"on n2: rm -r '{tmp_path}/old code'"):
-        sender._require_deleted_everywhere({"n2": [f"{messages.LEFT}{tmp_path}/old code"]})
+        sender._require_deleted_everywhere(
+            {"n2": messages.Findings(left=(f"{tmp_path}/old code",))}
+        )

@@ -1,0 +1,89 @@
+"""The steps of a push share one reading of `files:`, and none of them misses a change."""
+
+import os
+import time
+from types import SimpleNamespace
+
+import pytest
+
+from nefia.base.errors import TooLarge
+from nefia.config.files import reading, stamps
+from nefia.config.files.reading import Reader
+
+
+@pytest.fixture
+def app(tmp_path, monkeypatch):
+    monkeypatch.setattr(stamps, "KEPT_SECONDS", 10**10)
+    monkeypatch.setattr(stamps, "BRIEF_SECONDS", 10**10)
+    (tmp_path / "app/lib").mkdir(parents=True)
+    (tmp_path / "app/lib/a.js").write_text("old")
+    time.sleep(stamps.SMALL_SETTLED_SECONDS)
+    return tmp_path / "app"
+
+
+def tree_of(app):
+    return Reader().tree(str(app), app)
+
+
+def test_only_a_changed_file_is_opened_again(app, monkeypatch):
+    def noted(reader, parent, real, **how):
+        opened.append(real)
+        return read(reader, parent, real, **how)
+
+    opened = []
+    read = Reader._read
+    monkeypatch.setattr(Reader, "_read", noted)
+    first = tree_of(app)
+    assert tree_of(app) == first
+    (app / "b.js").write_text("new")
+    assert tree_of(app).keys() - first.keys() == {f"{app}/b.js"}
+    assert opened == [f"{app}/lib/a.js", f"{app}/b.js"]
+
+
+def overwrite_with_the_same_size_and_mtime(file):
+    before = file.stat()
+    file.write_text("new")
+    os.utime(file, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+
+@pytest.mark.parametrize("waits", [False, True])
+@pytest.mark.parametrize(
+    "change",
+    [overwrite_with_the_same_size_and_mtime, lambda file: file.chmod(0o600), os.unlink],
+)
+def test_each_change_shows(app, change, waits):
+    before = tree_of(app)
+    change(app / "lib/a.js")
+    time.sleep(stamps.SMALL_SETTLED_SECONDS if waits else 0)
+    assert tree_of(app) != before
+
+
+def test_a_remembered_tree_counts_towards_the_limits(app, monkeypatch):
+    monkeypatch.setattr(reading, "MAX_ENTRIES", 5)
+    tree_of(app)
+    reader = Reader()
+    reader.tree(str(app), app)
+    with pytest.raises(TooLarge):
+        reader.tree(str(app), app)
+
+
+def test_an_idle_daemon_frees_the_trees(app, monkeypatch):
+    tree_of(app)
+    monkeypatch.setattr(stamps, "BRIEF_SECONDS", 1)
+    stamps.remembered([str(app)], tuple)
+    assert not any(stamps._brief.values())
+
+
+@pytest.mark.parametrize(
+    ("age", "fraction_ns", "size", "is_trusted"),
+    [
+        (1, 5, 10, True),
+        (0, 5, 10, False),
+        (1, 0, 10, False),
+        (1, 5, 10**6, False),
+        (2, 0, 10**6, True),
+    ],
+)
+def test_a_young_stamp_counts_only_if_it_is_precise(age, fraction_ns, size, is_trusted):
+    found = SimpleNamespace(st_ctime=100, st_ctime_ns=100 * 10**9 + fraction_ns, st_size=size)
+    assert stamps._is_settled(found, now=100 + age) == is_trusted
