@@ -3,12 +3,15 @@
 import os
 import time
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from nefia.base.errors import TooLarge
 from nefia.config.files import reading, stamps
+from nefia.config.files.data import data_in_files
 from nefia.config.files.reading import Reader
+from nefia.config.schema.services import CommandConfig
 
 
 @pytest.fixture
@@ -38,6 +41,19 @@ def test_only_a_changed_file_is_opened_again(app, monkeypatch):
     (app / "b.js").write_text("new")
     assert tree_of(app).keys() - first.keys() == {f"{app}/b.js"}
     assert opened == [f"{app}/lib/a.js", f"{app}/b.js"]
+
+
+def test_one_step_looks_at_a_tree_once(app, monkeypatch):
+    looks = Mock(wraps=stamps._statuses)
+    monkeypatch.setattr(stamps, "_statuses", looks)
+    service = CommandConfig(name="app", run=("true",), files=(str(app),))
+    with stamps.one_look():
+        tree_of(app)
+        data_in_files([service])
+        reading.digests([str(app)], [service])
+    assert looks.call_count == 1
+    tree_of(app)
+    assert looks.call_count == 2
 
 
 def overwrite_with_the_same_size_and_mtime(file):

@@ -33,7 +33,7 @@ from nefia.config.files.databases import holds_data, is_data
 from nefia.config.files.named import with_named_files
 from nefia.config.files.places import group_name, is_hidden, opened, resolve, user_name
 from nefia.config.files.sets import BYTECODE, MAX_DEPTH, MAX_ENTRIES, FileSet, is_within, rebased
-from nefia.config.files.stamps import remembered
+from nefia.config.files.stamps import one_look, remembered
 from nefia.config.schema.data import DATA_KEYS
 from nefia.config.schema.service_base import SCRATCH, ServiceBase
 from nefia.config.schema.top_level import Config
@@ -155,7 +155,8 @@ def data_in_files(services: Sequence[ServiceBase]) -> list[DataInFiles]:
     """Return the data among the `files:` on this machine. The daemon asks every few seconds."""
     listed = tuple((each.name, each.all_files) for each in services)
     paths = [path for each in services for path in each.all_files]
-    return list(remembered(paths, _data_at, listed, DataRules.of(services)))
+    with one_look():
+        return list(remembered(paths, _data_at, listed, DataRules.of(services)))
 
 
 def _data_at(listed: Iterable[tuple[str, tuple[str, ...]]], rules: DataRules) -> list[DataInFiles]:

@@ -54,6 +54,7 @@ from nefia.config.files.sets import (
 from nefia.config.files.stamps import (
     briefly,
     described_once,
+    one_look,
     remembered,
     stamp_of_entry,
     stamp_of_trees,
@@ -138,11 +139,14 @@ def narrowed(sets: Sequence[FileSet]) -> tuple[FileSet, ...]:
     tops = []
     created_if_missing: dict[Path, Entry] = {}
     for each in sets:
-        for path in each.paths:
-            if path in each.entries:
-                with failing_as(path, "read"):
-                    tops.append((resolve(normal(path)), path, each))
-                    created_if_missing |= directories_above(each)
+        present = [path for path in each.paths if path in each.entries]
+        for path in present:
+            with failing_as(path, "read"):
+                tops.append((resolve(normal(path)), path, each))
+        if present:
+            with failing_as(present[0], "read"):
+                created_if_missing |= directories_above(each)
+    above_tops = {parent for real, _, _ in tops for parent in real.parents}
 
     reader = Reader()
     installed: dict[Path, Entry] = {}
@@ -157,12 +161,17 @@ def narrowed(sets: Sequence[FileSet]) -> tuple[FileSet, ...]:
                 yield created_if_missing[parent]
 
     copies: dict[str, Entry] = {}
+    at_source: dict[tuple[int, str, str], list[Entry]] = {}
     # One top may lie within another. The outer top comes first, since it brings its directories.
     for real, path, each in sorted(tops, key=itemgetter(0)):
         with failing_as(path, "read"):
             here = list(future_directories_above(real))
-        copies[path] = as_copied(each.entries[path], each.above(path), here)
-        if any(real in other.parents for other, _, _ in tops):
+        # A hundred files of one directory have the same directories above them, unless by a link.
+        place = id(each), os.path.dirname(path), path if path in each.parents else ""
+        if place not in at_source:
+            at_source[place] = each.above(path)
+        copies[path] = as_copied(each.entries[path], at_source[place], here)
+        if real in above_tops:
             installed.update(directories_within(each, path, real))
         installed[real] = copies[path]
     return tuple(
@@ -203,7 +212,8 @@ def digests(paths: Sequence[str], services: Iterable[ServiceBase]) -> dict[str, 
 
 def digests_under(rules: DataRules, paths: Sequence[str]) -> dict[str, bytes]:
     """Return `digests`, for a caller that asks about many services under the same rules."""
-    return dict(remembered(paths, _digests, tuple(paths), rules)) if paths else {}
+    with one_look():
+        return dict(remembered(paths, _digests, tuple(paths), rules)) if paths else {}
 
 
 def _digests(paths: Sequence[str], rules: DataRules) -> dict[str, bytes]:

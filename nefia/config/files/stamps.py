@@ -11,6 +11,8 @@ import os
 import stat
 import time
 from collections.abc import Callable, Hashable, Iterable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from functools import lru_cache
 from pathlib import Path
 from typing import cast
@@ -35,6 +37,8 @@ MAX_REMEMBERED = 256
 _described: dict[str, tuple[tuple[int, ...], Entry]] = {}
 """The last description of each file that is not held in memory, after its stamp, by real path."""
 _verified: set[Hashable] = set()
+_looks: ContextVar[dict[tuple[str, ...], int | None] | None] = ContextVar("looks", default=None)
+"""The stamps that the current `one_look` has taken, by their paths."""
 _brief: dict[int, dict[Hashable, tuple[Hashable, object]]] = {}
 """The results of `briefly` by their keys, each after its stamp, under the number of this minute."""
 
@@ -131,11 +135,33 @@ def _result(read: Callable[..., object], arguments: tuple[Hashable, ...], _stamp
     return read(*arguments)
 
 
+@contextmanager
+def one_look() -> Iterator[None]:
+    """Let this block take the stamp of each tree only once. It must write none of their files.
+
+    One step of a push asks several questions about the same trees. It would see a change between
+    two of them only by chance, and the next step sees that change in any case.
+    """
+    outer = _looks.get()
+    with _looks.set({} if outer is None else outer):
+        yield
+
+
 def stamp_of_trees(paths: Iterable[str]) -> int | None:
     """Return a value that changes with anything at or below these paths.
 
     Return None if the next change might not show, or if there are too many entries to tell.
     """
+    looks = _looks.get()
+    if looks is None:
+        return _take_stamp(paths)
+    key = tuple(paths)
+    if key not in looks:
+        looks[key] = _take_stamp(key)
+    return looks[key]
+
+
+def _take_stamp(paths: Iterable[str]) -> int | None:
     now = time.clock_gettime(time.CLOCK_REALTIME)
     facts: list[object] = [now // KEPT_SECONDS]
     try:

@@ -18,6 +18,7 @@ from nefia.config.files.body import Body, is_large
 from nefia.config.files.data import data_faults, refuse
 from nefia.config.files.reading import collect
 from nefia.config.files.sets import FileSet
+from nefia.config.files.stamps import one_look
 from nefia.config.parsing.services_block import services_block
 from nefia.config.push.bodies import FORMAT_WITH_BODY, HEADER, Bodies
 from nefia.config.schema.top_level import Config
@@ -124,6 +125,7 @@ def digest_of(data: bytes) -> bytes:
     return sha256(data).digest()
 
 
+@one_look()
 def pack(
     config: Config, salt: bytes, origin: Origin | UnsetType = UNSET, *, keeps_body: bool = False
 ) -> bytes:

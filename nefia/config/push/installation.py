@@ -18,6 +18,7 @@ from nefia.base.errors import Conflict, NefiaError
 from nefia.config.files import reading, writer
 from nefia.config.files.data import refuse
 from nefia.config.files.sets import Entry, FileSet, contents_of, entries_of
+from nefia.config.files.stamps import one_look
 from nefia.config.files.users import lineage
 from nefia.config.loader import services_in_text
 from nefia.config.push.bundle import Bundle, digest_of
@@ -80,11 +81,12 @@ class Installation:
         plan = PushPlan.of(config, Bundle.decode(self._data))
         writes = plan.writes(config)
         plan.validate(config)
-        refuse(plan.data(config))
-        found = entries_at(config, plan)
-        uploads = Uploads.of(config, self._history, plan, found, is_leader=self._is_leader)
-        plan = uploads.added_to(plan)
-        keep_overwritten(config, self._history, plan, self.version, self._now_s)
+        with one_look():
+            refuse(plan.data(config))
+            found = entries_at(config, plan)
+            uploads = Uploads.of(config, self._history, plan, found, is_leader=self._is_leader)
+            plan = uploads.added_to(plan)
+            keep_overwritten(config, self._history, plan, self.version, self._now_s)
         uploads.keep(config, self.version.number)
         self._note_changes(plan, found, writes)
         store.stage(self.version, writes)

@@ -240,10 +240,11 @@ class PushPlan:
 
     def _with_env_files(self, loaded: Config) -> Config:
         """Give the services the variables that the plan's files have, which may set their PATH."""
+        env_files = self.env_files()
         contents = {
             path: bytes(entry.content)
             for each in self.file_sets
-            for path in self.env_files()
+            for path in env_files
             if (entry := each.entries.get(each.followed(path))) and entry.kind == "file"
         }
         try:
@@ -312,8 +313,8 @@ def _sets_here(config: Config, bundle: Bundle) -> tuple[FileSet, ...]:
 
     if not is_large(bundle.file_sets):
         return converted()
-    key = "sets", digest_of(msgspec.msgpack.encode(bundle.file_sets))
-    return briefly(key, (bundle.directory, here, os.path.realpath(here)), converted)
+    key = "sets", digest_of(msgspec.msgpack.encode(bundle.file_sets)), bundle.directory, here
+    return briefly(key, os.path.realpath(here), converted)
 
 
 @frozen

@@ -8,6 +8,7 @@ from nefia.base.errors import InvalidConfiguration
 from nefia.base.text import printable
 from nefia.config import Config
 from nefia.config.files.data import MAX_NAMED, refuse
+from nefia.config.files.stamps import one_look
 from nefia.config.push import amendments, local_changes, uncopied
 from nefia.config.push.bundle import Bundle
 from nefia.config.push.changes import describe
@@ -44,6 +45,7 @@ class Reviewer:
     keeps_edits: bool
     """Edits of its settings and single files must not be undone, since services run on them."""
 
+    @one_look()
     def of_version(self, bundle: Bundle, *, compares: bool) -> Reviewed:
         """With `compares`, the findings have what the sender compares between the servers."""
         config = self.config
