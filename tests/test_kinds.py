@@ -38,11 +38,13 @@ OWN_MODULES = {
     "command": (
         "nefia.cli.dev.nodes",
         "nefia.config.confinement",
+        "nefia.config.files.bytecode",
         "nefia.config.queue_worker",
         "nefia.config.migrations.carried_over",
         "nefia.config.validation.schedules",
         "nefia.config.validation.unfenced",
         "nefia.config.validation.services",
+        "nefia.daemon.exec_socket",
         "nefia.services.guarded.scheduled_command",
     ),
     "hook": ("nefia.config.validation.unfenced", "nefia.services.guarded.promotions"),

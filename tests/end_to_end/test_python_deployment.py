@@ -106,10 +106,11 @@ def test_bytecode_is_no_drift_and_an_edited_module_is_copied(workdir, release):
         first.release = release
         first.found([importer(first, files=[f"{first.seen}/src"])])
         at_leisure((first.disk / "src/__pycache__").exists, "Python has compiled the module")
+        first.write("src/__pycache__/copied", "")
         first.ok("config", "push", "--yes")
         second.join(first)
         at_leisure(lambda: "1" in second.versions(), "the new node has the push")
-        assert not (second.disk / "src/__pycache__").exists()
+        assert not (second.disk / "src/__pycache__/copied").exists()
 
         for leader in (first, second):
             cluster.lead_with(leader)

@@ -10,6 +10,7 @@
 * `readers` keeps a copy from being readable by more users than its source.
 * `validator` runs a service's `validate` in the `view` of the machine that has the new files.
 * `passed` remembers the files that need no validation again.
+* `bytecode` has the pushed Python compiled after an installation, by `bytecode_compiler`.
 * `writer` is the process that writes a push for the daemon, whose sandbox cannot.
 
 All of it blocks on the disk, so the daemon calls it in a thread.

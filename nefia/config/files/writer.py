@@ -21,8 +21,10 @@ import fcntl
 import os
 import socket
 import struct
+import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Protocol
 
@@ -31,7 +33,7 @@ import msgspec
 from nefia.base.container import is_container
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, Permission
 from nefia.base.places import resolve_state_dir
-from nefia.config.files import writing
+from nefia.config.files import bytecode, writing
 from nefia.config.files.changes import Change
 from nefia.config.files.data import refuse
 from nefia.config.files.places import WRITER_DIRECTORY, failing_as, opened, resolve
@@ -223,6 +225,8 @@ def serve(config_path: Path, state_dir: str | None, given: BinaryIO, answer: Bin
         elif _is_swap_wanted(given):
             outcome = f"changed {', '.join(staged.swap()) or 'nothing'}"
             reply({})
+            if staged.compiling:
+                staged.compiling.join()
         else:
             staged.discard()
             outcome = "checked, and not installed yet"
@@ -272,7 +276,11 @@ class Writing:
         self._records = records
         self._push = _verified(directory_of(config), request)
         self._staged: writing.Staged | None = None
+        self.compiling: threading.Thread | None = None
+        """It goes on after `swap`. The process should wait for it, but the daemon need not."""
         plan = PushPlan.of(config, Bundle.decode(request.bundle))
+        services = partial(services_in_text, config, plan.text)
+        self._compile = partial(bytecode.compile_in_background, services, plan.file_sets, records)
         with self._locked():
             _require_not_replayed(self._push, records / RECORD)
             absent = plan.absent_files()
@@ -292,7 +300,9 @@ class Writing:
             _require_not_replayed(self._push, self._records / RECORD)
             staged = self._staged
             self._staged = None
-            return staged.swap()
+            changed = staged.swap()
+        self.compiling = self._compile()
+        return changed
 
     def discard(self) -> None:
         if self._staged is not None:

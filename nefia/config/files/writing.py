@@ -15,6 +15,7 @@ from pathlib import Path
 
 from nefia.base.errors import Permission
 from nefia.base.linux import syncfs
+from nefia.config.files import bytecode
 from nefia.config.files.changes import (
     Change,
     Tree,
@@ -73,7 +74,10 @@ def install(config: Config, sets: Sequence[FileSet], absent: Collection[str] = (
 
     Return the changed paths.
     """
-    return Staged(config, sets, _writable_changes(config, sets, absent)).swap()
+    changed = Staged(config, sets, _writable_changes(config, sets, absent)).swap()
+    if config.cluster.may_lead:
+        bytecode.compile_installed(config.services, sets)
+    return changed
 
 
 class Staged:
@@ -117,6 +121,7 @@ class Staged:
                             _own(Path(change.path), change.new)
                 undo.callback(self.discard)
                 self._write(self._late)
+                bytecode.drop(change.path for change in self._replacements)
                 for change in self._replacements:
                     with failing_as(change.path, "replaced"):
                         _swap(change, undo, syncs=self._syncs)
