@@ -79,6 +79,7 @@ from nefia.config.validation.cluster import is_open_without_tls
 from nefia.config.validation.loopback_names import are_on_this_machine, loopback_name
 from nefia.config.validation.public_addresses import public_names
 from nefia.daemon import ports
+from nefia.daemon.exec_socket import ExecSocket
 from nefia.daemon.known_addresses import KnownAddresses, read_addresses
 from nefia.daemon.known_peers import KnownPeers, known_peers, read_members
 from nefia.daemon.loaded_features import LoadedFeatures
@@ -335,6 +336,8 @@ class Daemon:
                 task_status=task_status,
             )
         )
+        exec_socket = ExecSocket(self._config.state_dir, lambda: self.node, lambda: self._guard)
+        await nursery.start(exec_socket.run)
         self._portal_socket = PortalSocket(self.handle, nursery)
         await self._portal_socket.follow(self._config)
         self._sockets_nursery = nursery

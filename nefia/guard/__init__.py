@@ -11,7 +11,7 @@ it stays small and in memory, and it never blocks. See docs/design/guarantees.md
 * `loop` performs the effects, through the kernel interfaces in `nefia.linux`. It leaves the calls
   that may wait for a lock to `lock_threads`.
 * `processes` starts, finds and kills commands. `stop_relay` signals a worker, and spares its jobs.
-* `output` reads what they print.
+* `output` reads what they print. `console` gives one the streams of `nefia service exec` instead.
 * `watchdog` is a second process, which fences if the guard is stuck.
 * `kinds` turns each service of nefia.yaml into a `plan`.
 * `ipc` defines the messages to and from the daemon, and `connection` carries them.

@@ -22,6 +22,7 @@ from attrs import define, field, frozen
 
 from nefia.base.accounts import Account
 from nefia.config.schema.service_base import Declared
+from nefia.guard.console import Streams
 from nefia.guard.ipc import Answered, FromGuard
 from nefia.guard.plan import Do, Plan
 
@@ -50,6 +51,7 @@ class Spawn:
     declared: Declared = field(factory=Declared)
     is_confined: bool = False
     secrets: tuple[tuple[str, str], ...] = ()
+    streams: Streams | None = None
 
 
 @frozen

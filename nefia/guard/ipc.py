@@ -17,6 +17,7 @@ from msgspec import Struct
 
 from nefia.base.accounts import Account
 from nefia.base.errors import NefiaError
+from nefia.guard.console import Streams
 
 VERSION = 15
 """Raise this with every change to a message. `GuardHello` must stay as it is."""
@@ -150,6 +151,8 @@ class Start(_Message, frozen=True, tag="start"):
     """The unit of a `systemd` service has Type=oneshot."""
     shares: tuple[Share, ...] = ()
     """They are synced when the service has ended."""
+    streams: Streams | None = None
+    """Present for the `command` of `nefia service exec`. The guard then reports `Exited`."""
 
 
 class Finish(_Message, frozen=True, tag="finish"):
@@ -306,6 +309,13 @@ class Failed(_Message, frozen=True, tag="failed"):
     detail: str
 
 
+class Exited(_Message, frozen=True, tag="exited"):
+    """A command with `streams` has ended, in whichever phase. `code` is negative for a signal."""
+
+    name: str
+    code: int
+
+
 class Gone(_Message, frozen=True, tag="gone"):
     """A census has found nothing of a service. It is sent again after the service's clean-up."""
 
@@ -382,6 +392,7 @@ FromGuard: TypeAlias = (
     | Pledged
     | LeaseHeld
     | Failed
+    | Exited
     | Gone
     | Ending
     | Fenced

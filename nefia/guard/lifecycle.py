@@ -23,6 +23,7 @@ from attrs import define, field, frozen
 from nefia.config.queue_worker import RETURN_SECONDS
 from nefia.config.schema.top_level import MAX_SERVICES
 from nefia.guard import FOLLOWER, LEFTOVERS_ENVIRONMENT, REASON, ROLE
+from nefia.guard.console import MAX_CONSOLES
 from nefia.guard.effects import (
     TOO_LATE,
     CallAction,
@@ -218,7 +219,7 @@ class Lifecycles:
     # Inputs for one service.
 
     def start(self, seq: int, spec: ServiceSpec) -> None:
-        if refusal := self._why_not_start(spec.name):
+        if refusal := self._why_not_start(spec):
             self._out.answer(seq, refusal)
             return
         service = self._add(spec, Phase.STARTING)
@@ -340,12 +341,16 @@ class Lifecycles:
 
     # The phases.
 
-    def _why_not_start(self, name: str) -> str:
+    def _why_not_start(self, spec: ServiceSpec) -> str:
+        name = spec.name
         if self._out.now >= self.lease_end:
             return "there is no lease"
         if name in self._services:
             return f"{name} is {self._services[name].phase.value}"
-        if len(self._services) >= MAX_SERVICES:
+        consoles = sum(plan.streams is not None for plan in self.plans)
+        if spec.plan.streams:
+            return f"more than {MAX_CONSOLES} consoles" if consoles >= MAX_CONSOLES else ""
+        if len(self._services) - consoles >= MAX_SERVICES:
             return f"more than {MAX_SERVICES} services"
         return ""
 
@@ -413,6 +418,7 @@ class Lifecycles:
                 declared=service.plan.declared,
                 is_confined=service.plan.is_confined,
                 secrets=service.plan.secrets,
+                streams=service.plan.streams,
             )
         )
         return number

@@ -54,6 +54,7 @@ from nefia.guard.ipc import (
     Begin,
     Configure,
     End,
+    Exited,
     Fence,
     FencingSupport,
     Finish,
@@ -488,6 +489,8 @@ class GuardLoop:
         output = child.mask.output(child.tail)
         detail = describe_exit(code, output.encode())
         spawn = child.spawn
+        if spawn.streams:
+            self._send(Exited(spawn.service, code))
         has_not_mounted = spawn.is_hook and bool(sandbox.refused_mount(output, self._support.unit))
         has_failed = code != 0 or has_not_mounted
         if has_failed:

@@ -12,6 +12,7 @@ from attrs import field, frozen
 
 from nefia.base.accounts import Account
 from nefia.config.schema.service_base import Declared
+from nefia.guard.console import Streams
 from nefia.guard.ipc import PlanStatus, Share
 
 
@@ -155,5 +156,7 @@ class Plan:
     """Its clean-up may unmount a later service's share, which fails during a sync."""
     is_confined: bool = False
     """The commands can write no lasting data elsewhere."""
+    streams: Streams | None = None
+    """Where the commands get their input and output. None means the guard's log."""
     environment: Mapping[str, str] = field(factory=dict)
     """Additional variables for all commands."""

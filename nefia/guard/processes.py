@@ -32,6 +32,7 @@ from nefia.config.schema.service_base import SET_BY_NEFIA
 from nefia.config.schema.top_level import MAX_SERVICES
 from nefia.guard import OWN_SOCKET, OWN_WORKER_SOCKET, SOCKET, STATE_DIR, STOP_TIMEOUT, sandbox
 from nefia.guard.commands import environment_for
+from nefia.guard.console import attach
 from nefia.guard.ipc import LOCK_NAME
 from nefia.guard.stop_relay import StopRelay
 from nefia.linux import cgroups
@@ -422,14 +423,16 @@ def _execute(
                 cgroups.join(cgroup)
         if spawn.account is not None:
             os.fchown(output, spawn.account.uid, -1)  # It may want to open /dev/stdout.
+        os.dup2(os.open(os.devnull, os.O_RDWR), 0)
+        os.dup2(output, 1)
+        os.dup2(output, 2)
+        if spawn.streams:
+            attach(spawn.streams, spawn.account.uid if spawn.account else os.geteuid())
         become(spawn.account)
         die_with(parent)  # A change of user would reset this.
         for number in _RESET_SIGNALS:
             signal.signal(number, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
-        os.dup2(os.open(os.devnull, os.O_RDWR), 0)
-        os.dup2(output, 1)
-        os.dup2(output, 2)
         sandbox.require_writable(spawn.declared)
         if spawn.is_confined:
             sandbox.confine(spawn.declared)

@@ -44,6 +44,7 @@ from nefia.base.errors import NotFound, ServiceFailed
 from nefia.config import ServiceConfig
 from nefia.config.queue_worker import job_seconds, planned_stop_seconds
 from nefia.services import phases
+from nefia.services.consoles import Consoles
 from nefia.services.dependents import holds_up_dependents
 from nefia.services.interface import (
     BatchEnded,
@@ -117,6 +118,7 @@ class Supervisor:
         """The services that have to leave, in order. The first has its turn."""
         self._reload = Reload(self, clock)
         self.switch = Switch(self, clock)
+        self.consoles = Consoles(clock, health.data, lambda name: self._hold_of(self.find(name)))
         self._advanced = trio.Event()
         """Set and replaced when one of those two queues may have changed."""
         self._changed = trio.Event()
@@ -529,6 +531,7 @@ class Supervisor:
         """Start the services in order and keep them running, until cancelled."""
         async with trio.open_nursery() as nursery:
             self._running = nursery, tenure
+            self.consoles.tenure_begins(tenure)
             try:
                 resumed = self._active
                 for each in resumed:
@@ -541,6 +544,7 @@ class Supervisor:
                 await trio.sleep_forever()
             finally:
                 self._running = None
+                self.consoles.tenure_ends()
                 self.switch.tenure_ends()
                 self._stop_reason = None
                 self._all_have_run = False
@@ -582,6 +586,7 @@ class Supervisor:
         The jobs that still run now are interrupted. Any other service gets its whole
         `stop_timeout`, since it may be a database. `run` must go on until this returns.
         """
+        await self.consoles.end_all(reason)  # One may use a volume that a service unmounts.
         if not self._running:  # The stop has come before the tenure could start anything.
             self.fence()
             return
@@ -778,6 +783,7 @@ class Supervisor:
                 "services_changed", new=[e.name for e in added], old=[e.name for e in removed]
             )
         self._graph = graph_of_supervised(self.all)
+        self.consoles.end_those_of({each.name for each in removed})
         self._removed += reversed(removed)
         self._removed.sort(key=lambda each: each.position, reverse=True)
         for each in reversed(removed):
@@ -797,6 +803,7 @@ class Supervisor:
     async def refresh(self) -> None:
         """Make the services that `replace` has kept use their files as they are now."""
         await self._reload.compare()
+        await self.consoles.compare_files()
 
     # What a reload and a switch have the supervisor do.
 

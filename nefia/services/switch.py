@@ -22,6 +22,7 @@ from typing import Protocol
 from nefia.base.clock import NodeClock
 from nefia.config import ServiceConfig
 from nefia.services import phases
+from nefia.services.consoles import Consoles
 from nefia.services.interface import RestartsForPush
 from nefia.services.phases import Phase
 from nefia.services.supervised import Supervised
@@ -44,6 +45,7 @@ class SwitchedServices(Protocol):
     """The part of the supervisor that a switch uses."""
 
     all: list[Supervised]
+    consoles: Consoles
 
     @property
     def removed(self) -> Sequence[Supervised]: ...
@@ -122,6 +124,7 @@ class Switch:
         supervisor.restart_in_order([each for each in supervisor.all if each.name in self._names])
 
     async def until_stopped(self) -> None:
+        await self._supervisor.consoles.until_ended()
         while any(each.phase in phases.STARTED for each in self._services):
             await self._supervisor.until_changed()
         with self._clock.deadline_scope(self._clock.now() + LINGER_SECONDS):

@@ -21,6 +21,7 @@ from nefia.cli.completion import service_names
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import argument_or_option, changing, reading_state
 from nefia.cli.output import Cells, form, line, note, show, show_data, show_table
+from nefia.cli.service.execute import execute
 from nefia.cli.service.logs import show_logs
 from nefia.client.attempts import TRANSIENT
 lazy from nefia.api.queue import RUN_PAYLOAD, QueuePush, key_of_run
@@ -42,6 +43,7 @@ def service() -> None:
 
 
 service.add_command(show_logs)
+service.add_command(execute)
 
 
 @service.command("list")

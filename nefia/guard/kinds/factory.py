@@ -107,6 +107,7 @@ def _command_plan(config: CommandConfig, start: Start) -> Plan:
         main_awaits_finish=bool(config.before_start),  # The daemon first looks at its data again.
         declared=config.declared,
         is_confined=start.is_confined,
+        streams=start.streams,
         account=start.account,
         # SIGTERM for a worker's children would make a switchover repeat each of its jobs.
         stops_its_children=config.is_worker,

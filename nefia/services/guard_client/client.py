@@ -46,6 +46,7 @@ from nefia.guard.ipc import (
     Configure,
     End,
     Ending,
+    Exited,
     Failed,
     Fenced,
     FromGuard,
@@ -74,6 +75,7 @@ from nefia.services.guard_client.connection import (
 )
 from nefia.services.guard_client.fallback_fencing import fence_without_guard, may_be_stuck
 from nefia.services.guard_client.state import GuardState, Phase
+from nefia.services.guarded.console_command import GuardedConsole
 from nefia.services.guarded.external_service import ExternalService
 from nefia.services.guarded.failed_stops import FailedStops
 from nefia.services.guarded.promotions import Promotions
@@ -471,7 +473,7 @@ class GuardClient:
 
     # Messages from the guard.
 
-    def _handle(self, message: FromGuard) -> None:
+    def _handle(self, message: FromGuard) -> None:  # noqa: C901 - one case for each message
         match message:
             case LeaseHeld(lease_end):
                 self._handle_lease(lease_end)
@@ -483,6 +485,9 @@ class GuardClient:
             case Failed(name, detail):
                 if service := self.services.get(name):
                     service.has_failed(detail)
+            case Exited(name, code):
+                if isinstance(console := self.services.get(name), GuardedConsole):
+                    console.has_exited(code)
             case Gone(name, is_cleaned_up, error, stop_error):
                 self.promotions.clean_up_ended(name, error)
                 self._handle_stop_error(name, stop_error)
