@@ -79,9 +79,9 @@ def three_servers(raft: dict[str, str]) -> Iterator[Site]:
             yield site
 
 
-def page_at(port: int, seconds: float = ANSWER_SECONDS) -> str | None:
+def page_at(port: int, seconds: float = ANSWER_SECONDS, address: str = VIRTUAL_IP) -> str | None:
     """Return the page at the virtual IP, or None unless it has the status 200."""
-    connection = http.client.HTTPConnection(VIRTUAL_IP, port, timeout=seconds)
+    connection = http.client.HTTPConnection(address, port, timeout=seconds)
     try:
         connection.request("GET", "/")
         answer = connection.getresponse()
