@@ -47,7 +47,7 @@ def main() -> None:
     from nefia.provisioning.push.sender import Sender
     from nefia.provisioning.statements import Statements
 
-    surround(Receiver, "_check", after="check")
+    surround(Receiver, "_review_push", after="check")
     surround(Sender, "_store_and_commit", before="confirmed")
     surround(Receiver, "_keep", after="store")
     surround(Statements, "commit", before="commit", after="committed")
