@@ -19,7 +19,7 @@ import nefia
 from benchmarks.measure import table
 from benchmarks.snapshots import memory_mib
 from nefia.state import footprint
-from nefia.state.queue.index import KEY_MEMORY_MS
+from nefia.state.limits import KEY_MEMORY_MS
 from tests.lab import faults
 from tests.lab.cluster import Cluster, new_cluster
 from tests.lab.daemon import Daemon

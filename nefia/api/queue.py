@@ -298,6 +298,8 @@ class QueueCounts(Struct):
     oldest_ready_at: str | None
     """When the oldest ready task became ready. Null if none is ready."""
     per_minute: Rates
+    key_lifetime: str | UnsetType = UNSET
+    """How long it holds the key of a finished task, such as `5m`. Absent for the usual 24 h."""
 
 
 class QueuePage(ReadResult):
@@ -372,9 +374,9 @@ class TaskParams(Params):
     delay: Duration = AT_ONCE
     """How long until the task is ready."""
     key: str = ""
-    """A key for deduplication. Until 24 h after the task has finished, another push with this key
-    changes nothing and returns the task. If that push has another host, or another payload and no
-    `period`, it gets `conflict`, and none of its tasks is added."""
+    """A key for deduplication. Until 24 h after the task has finished, or for the `key_lifetime` of
+    `queue_set`, another push with this key changes nothing and returns the task. If that push has
+    another host, or another payload and no `period`, it gets `conflict`, and adds no task."""
     max_attempts: Integer = DEFAULT_MAX_ATTEMPTS
     """How often the task is tried before it is dead. From 1 to 1000."""
 
@@ -669,6 +671,22 @@ class QueueRemoveAll(Sweep):
     action = "queue_remove_all"
     state: Literal["pending", "done", "dead", "cancelled"]
     """The state of the tasks to delete."""
+
+
+class QueueSet(Change[Done]):
+    """Set how long a queue holds the keys of its later tasks (feature level 13)."""
+
+    action = "queue_set"
+    queue: Name
+    """The queue. It need not have a task yet."""
+    key_lifetime: Duration
+    """How long a key prevents a duplicate after its task has finished, from 1m to the usual 24h.
+    The keys of a schedule's runs and of the Reactor's events always stay for 24h."""
+
+    def check(self) -> Self:
+        if self.queue.startswith(OWN_QUEUE_PREFIX):
+            raise _refuse_own_queue()
+        return self
 
 
 class QueueGet(Read[OneTask]):

@@ -56,6 +56,9 @@ TABLE_BLOCK_BYTES = 4 * 1024
 """From feature level 12 on, each block of 256 task numbers that has a task counts this much. Where
 all successful tasks were evicted, one failed task can keep a whole block."""
 SPENT_KEY_BYTES = 512
+PACKED_KEY_BYTES = 57
+KEY_BLOCK_BYTES = 576
+"""From feature level 13 on, a spent key counts the first, and each block of them the second."""
 SPENT_QUEUE_BYTES = 1024
 """The name of a queue that has spent keys."""
 SUCCESS_BLOCK_BYTES = 768

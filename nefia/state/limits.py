@@ -113,6 +113,11 @@ OUTCOME_MEMORY_MS = 10 * SECOND_MS
 """The same for a task whose result is `null`."""
 SUCCESS_MEMORY_MS = 600 * SECOND_MS
 """How long after its eviction the state still knows that such a task has succeeded."""
+KEY_MEMORY_MS = DAY_MS
+"""How long a key is held after its task has finished, unless its queue has chosen less."""
+MIN_KEY_MEMORY_MS = 60 * SECOND_MS
+MAX_KEY_LIFETIMES = 1024
+"""So many queues may have a lifetime of their own for their keys."""
 MIN_LEASES = 64
 """So many tasks may be leased at once under any limit. One worker claims as many ahead."""
 MAX_FINISHED_TASKS = 1_000_000

@@ -329,6 +329,7 @@ class Machine:
             commands.PostponeTask: fail_within_limit,
             commands.ReleaseClaim: _weakly(self._release_claim),
             commands.ReleaseDelivery: _weakly(self._release_claim),
+            commands.SetKeyLifetime: queue.set_key_lifetime,
             commands.CancelTask: queue.cancel,
             commands.RetryTask: queue.retry,
             commands.SweepTasks: queue.sweep,
@@ -811,6 +812,11 @@ class Machine:
         counts = {state: self._queue.index.bucket(name, "").count(state) for state in _FINISHED}
         counts[TaskState.DONE] += self._queue.spent.count(name)
         return name, max(counts, key=counts.__getitem__)
+
+    def key_lifetime_ms(self, queue: str) -> int | None:
+        """Return the lifetime that a queue has chosen for its keys, if any."""
+        chosen = self._queue.key_lifetimes.records.get(queue)
+        return chosen.lifetime_ms if chosen else None
 
     def streak_of(self, queue: str) -> Streak:
         """Return the failures since the queue's last success, as far as this node has seen them."""

@@ -68,6 +68,7 @@ RIGHT_BY_ACTION = {
     "portal_move_people": {"people": '["1"]'},
     "portal_newcomers": {"devices": '{"1": "1"}'},
     "identify": {"via": '"MCP"'},
+    "queue_set": {"queue": '"q"', "key_lifetime": '"5m"'},
     "queue_remove_all": {"state": '"done"'},
     "tunnel_access_check": {"address": '"10.1.0.1"', "ports": '"53/udp"'},
     "tunnel_access_apply": {"policy": '{"default":"none","names":{"a":["::1"]}}'},

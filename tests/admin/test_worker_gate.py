@@ -29,6 +29,7 @@ REFUSED_ACTIONS = {
     "queue_release",  # It names a request id, whose queue the gate cannot tell.
     "queue_remove",
     "queue_remove_all",
+    "queue_set",
     "queue_retry",
     "queue_retry_all",
     "queue_stats",

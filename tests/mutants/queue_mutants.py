@@ -67,9 +67,7 @@ ROOM_MUTANTS = (
         PROMISES,
     ),
     _room("a failed command is evicted", FINISHED, " or has_failed(task):", ":", PROMISES),
-    _room(
-        "a key goes with its task", TASKS, "self.spent.spend(task, expires_ms)", "pass", PROMISES
-    ),
+    _room("a key goes with its task", TASKS, "if expires_ms > now:", "if False:", PROMISES),
     _room(
         "a failure returns when its later success is evicted",
         TASKS,

@@ -186,6 +186,7 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.PushInSlot((TASK,), "5e", 2),
     c.AckWithEnding("7", 9, b"1", Ending.FAILED),
     c.FailWithEnding("7", 9, "stopped", 0, Ending.UNKNOWN),
+    c.SetKeyLifetime("mail", 60_000),
     c.PushByTask((TASK,), "7", 9),
     c.PushByTaskInSlot((TASK,), "5e", 2, "7", 9),
     c.AckWithSubstitute("t-1", 7, b'"{4}"', "no JSON"),

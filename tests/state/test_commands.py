@@ -43,6 +43,7 @@ GOOD: list[Command] = [
     commands.PushInSlot((commands.NewTask(b"1"),), "5e", 1),
     commands.AckWithEnding("7", 9, b"1", Ending.FAILED),
     commands.FailWithEnding("7", 9, "stopped", 0, Ending.UNKNOWN),
+    commands.SetKeyLifetime("mail", 60_000),
     commands.PushByTask((commands.NewTask(b"1"),), "7", 9),
     commands.PushByTaskInSlot((commands.NewTask(b"1"),), "5e", 1, "7", 9),
     commands.ClaimInSlot("w", "", "", 1000, 8, delivery="d", slot="5e", counter=1),

@@ -7,7 +7,7 @@ from base64 import b64encode
 import pytest
 from msgspec.structs import astuple, replace
 
-from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL, TRIALS_LEVEL
+from nefia.base.feature_levels import LEVEL_OF_0_12, SAFE_DEFAULTS_LEVEL, TRIALS_LEVEL
 from nefia.state import codec
 from nefia.state import commands as c
 from nefia.state.machine import Machine
@@ -93,7 +93,7 @@ SHAPES = {
 
 @pytest.mark.parametrize("ids", [False, True])
 @pytest.mark.parametrize("shape", SHAPES)
-@pytest.mark.parametrize("level", [SAFE_DEFAULTS_LEVEL, TRIALS_LEVEL])
+@pytest.mark.parametrize("level", [SAFE_DEFAULTS_LEVEL, TRIALS_LEVEL, LEVEL_OF_0_12])
 def test_a_record_counts_more_than_it_takes(level, shape, ids):
     """The records are loaded from a snapshot, where they share the fewest objects."""
     driver = at_level(level, limited(2**30))
@@ -126,15 +126,17 @@ def test_a_done_task_counts_more_than_it_takes_with_no_time_in_common():
 
 
 @pytest.mark.parametrize(("keys", "failures"), [(256, 0), (0, 1)], ids=["keys", "rare failures"])
-def test_what_evicted_tasks_leave_counts_more_than_it_takes(keys, failures):
-    driver = at_level(TRIALS_LEVEL, limited(2**30))
+@pytest.mark.parametrize("level", [TRIALS_LEVEL, LEVEL_OF_0_12])
+def test_what_evicted_tasks_leave_counts_more_than_it_takes(level, keys, failures):
+    driver = at_level(level, limited(2**30))
     empty_bytes = min(bytes_to_load(driver.machine) for _ in range(2)) + NOISE_BYTES
+    failed = b'{"exit_code":1,"output":"","omitted_bytes":0}'
     for block in range(11):
         tasks = [c.NewTask(b"1", key=f"{block}-{n}" if n < keys else "") for n in range(256)]
         driver.do(c.PushTasks(tuple(tasks)))
         for n, task in enumerate(driver.claims(limit=256)):
             driver.now_ms += 1
-            driver.do(c.AckTask(task.id, task.token, b'{"exit_code":1}' if n < failures else b"1"))
+            driver.do(c.AckTask(task.id, task.token, failed if n < failures else b"1"))
     for _ in range(3):
         driver.machine._queue.evict(2**30, driver.now_ms + DAY_MS // 2)
     assert len(driver.machine.list_tasks()[0]) == 11 * failures

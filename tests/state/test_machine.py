@@ -35,6 +35,7 @@ from nefia.state.records import (
     PeerSighting,
     Refusal,
     SpentKey,
+    SpentKeyBlock,
     SuccessBlock,
     TimeOutcome,
     TunnelRecord,
@@ -123,7 +124,9 @@ def test_the_records_of_a_snapshot_do_not_change_while_they_are_written() -> Non
 
 def test_kinds_name_the_classes_of_records() -> None:
     driver = at_level(NEWEST_LEVEL, busy())
-    driver.machine._queue.spent.store(SpentKey(DAY_MS, "5e", "mail", 1, b""))
+    driver.machine._queue.load(SpentKey(DAY_MS, "5e", "mail", 1, b""))
+    driver.machine._queue.load(SpentKeyBlock("mail", b"", b"\1" * 38))
+    driver.do(commands.SetKeyLifetime("mail", 60_000))
     run(driver, None, queue="invoices")
     driver.do(commands.RemoveTasks((run(driver, b"null", queue="invoices").id,)))
     driver.machine._queue.successes.store(SuccessBlock(DAY_MS, 0, b""))
@@ -338,6 +341,7 @@ STRANGE: list[Command] = [
     commands.PushInSlot((NewTask(b"1", key=NO_TEXT),), NO_TEXT, HUGE),
     commands.AckWithEnding(NO_TEXT, HUGE, b"", Ending.NONE),
     commands.FailWithEnding(NO_TEXT, HUGE, NO_TEXT, HUGE, Ending.NONE),
+    commands.SetKeyLifetime(NO_TEXT, HUGE),
     commands.PushByTask((NewTask(b"1"),), NO_TEXT, HUGE),
     commands.PushByTaskInSlot((NewTask(b"1"),), NO_TEXT, HUGE, NO_TEXT, HUGE),
     commands.ClaimInSlot("", NO_TEXT, NO_TEXT, 0, -1, slot=NO_TEXT, counter=HUGE),

@@ -27,6 +27,7 @@ from nefia.api.task_facts import Ending
 from nefia.base.errors import NoLeader, NotLeader, OutcomeUnknown, Overloaded
 from nefia.base.fairness import YieldBudget
 from nefia.base.feature_levels import LEVEL_OF_0_12, TRIALS_LEVEL
+from nefia.base.text import format_duration
 from nefia.client.attempts import is_temporary, pauses
 from nefia.state import footprint
 from nefia.state.commands import (
@@ -62,6 +63,7 @@ from nefia.state.commands import (
     Report,
     RetryTask,
     ReturnTask,
+    SetKeyLifetime,
     SweepTasks,
 )
 from nefia.state.limits import SHORT_TEXT_BYTES
@@ -390,6 +392,10 @@ class QueueActions:
             request.state, request.queue, request.host, request.cursor, request.dry_run
         )
 
+    @proposes(api.QueueSet, lambda *_: Done())
+    def set_key_lifetime(self, request: api.QueueSet) -> Command:
+        return SetKeyLifetime(request.queue, request.key_lifetime.ms)
+
     @performs(api.QueueGet)
     async def get(self, request: api.QueueGet) -> api.OneTask:
         machine = await self._context.machine(request)
@@ -434,6 +440,9 @@ class QueueActions:
             name: views.stats(stats, machine.queue_rates(name))
             for name, stats in islice(found.items(), limit)
         }
+        for name, counts in page.items():
+            if lifetime_ms := machine.key_lifetime_ms(name):
+                counts.key_lifetime = format_duration(lifetime_ms / 1000)
         next_cursor = max(page) if len(found) > len(page) else None
         return page, next_cursor
 

@@ -14,6 +14,7 @@ COMMANDS = {
     "push": "nefia.cli.queue.push:push",
     "remove": "nefia.cli.queue.manage:remove",
     "retry": "nefia.cli.queue.manage:retry",
+    "set": "nefia.cli.queue.manage:set_key_lifetime",
     "show": "nefia.cli.queue.manage:show_one",
     "stats": "nefia.cli.queue.manage:stats",
     "work": "nefia.cli.queue.work:work",

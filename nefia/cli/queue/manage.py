@@ -16,7 +16,7 @@ from nefia.api.sockets import MAX_LINE_BYTES
 from nefia.api.values import MAX_CLAIM_TASKS, Json
 from nefia.base.encodings import decode_text
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, TooLarge
-from nefia.base.text import listed
+from nefia.base.text import format_duration, listed
 from nefia.cli.completion import queue_names, task_ids
 from nefia.cli.field_options import field_option
 from nefia.cli.framework import NefiaCommand, Setup, given, pass_setup
@@ -316,6 +316,24 @@ def _retry_failed(
         failures.retry_all(setup, api.QueueList(**given(which)), payload, dry_run)
 
 
+@click.command("set", cls=NefiaCommand)
+@field_option(api.QueueSet, "queue", shell_complete=queue_names)
+@field_option(api.QueueSet, "key_lifetime")
+@changing
+@pass_setup
+def set_key_lifetime(setup: Setup, /, **params: Any) -> None:
+    """Let a busy queue hold its keys for less than a day.
+
+    nefia queue stats --queue NAME -o json shows the setting.
+    """
+    request = api.QueueSet(**params)
+    lifetime = format_duration(request.key_lifetime.ms / 1000)
+    answer = setup.answer(request)
+    show(
+        answer, f"Later tasks of {request.queue} hold their keys for {lifetime} after they finish."
+    )
+
+
 @click.command("show", cls=NefiaCommand)
 @click.argument("id", shell_complete=task_ids())
 @reading_state
@@ -334,7 +352,7 @@ def show_one(setup: Setup, /, **params: Any) -> None:
     "--failed",
     is_flag=True,
     help="Only tasks that are dead, or whose command has not exited with 0. A task is left out if "
-    "the same payload has since been pushed again for its queue and host.",
+    "its work has since been pushed again for its queue and host.",
 )
 @click.option("--limit", type=int, help=f"Show at most this many tasks. {LIMIT_RANGE}")
 @click.option("--cursor", help="Continue after the previous page, with the cursor that it printed.")

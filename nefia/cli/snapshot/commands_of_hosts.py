@@ -1,6 +1,6 @@
 """Says what a restore does with the commands that were waiting for their hosts."""
 
-from nefia.storage.snapshot.backup import Summary
+lazy from nefia.storage.snapshot.backup import Summary
 
 
 def about_commands(summary: Summary) -> list[str]:

@@ -12,7 +12,7 @@ from nefia.base.errors import InvalidArgument, TooLarge
 from nefia.state import limits
 from nefia.state.commands.command import Command, CommandPart
 from nefia.state.levels import Since
-from nefia.state.records import TaskState
+from nefia.state.records import KeyLifetime, TaskState
 from nefia.state.validation import (
     at_most,
     between,
@@ -644,3 +644,16 @@ class RemoveTasks(Command, frozen=True, tag=24):
             raise TooLarge(f"At most {limits.MAX_PUSH_TASKS} tasks can be removed at once.")
         for each in self.ids:
             task_id(each)
+
+
+class SetKeyLifetime(Command, frozen=True, tag=61):
+    """Sets how long a queue holds the keys of the tasks that are pushed from now on."""
+
+    action = "queue_set"
+    level = 13
+
+    queue: str
+    lifetime_ms: int
+
+    def check(self) -> None:
+        KeyLifetime(self.queue, self.lifetime_ms).check()

@@ -26,9 +26,6 @@ from nefia.state.tables import Table
 ANY = ""
 """As a queue or host filter, it matches all."""
 
-KEY_MEMORY_MS = 24 * 3_600_000
-"""How long a key is held after its task has finished."""
-
 Lane: TypeAlias = tuple[int, str]
 """Groups ready tasks by their negated priority, so that the highest sorts first, and their
 queue.
@@ -86,6 +83,13 @@ Group: TypeAlias = tuple[str, str, int, int, int]
 """Queue, host, stage, priority and block: the key of tasks that enter a bucket together."""
 
 
+def stays_for_its_key(finished: Task) -> bool:
+    """Tell whether a task stays for a day at least. A shorter key of a done task is spent instead."""
+    return finished.key != "" and not (
+        finished.key_lifetime_ms and finished.state is TaskState.DONE
+    )
+
+
 def timer_ms(timer: Timer) -> int:
     return timer >> NUMBER_BITS
 
@@ -110,8 +114,8 @@ class TaskIndex:
         self.timers: SortedList[Timer] = SortedList()
         """The timers of delayed tasks and of leases, in order."""
         self.finished: dict[bool, SortedList[Timer]] = {False: SortedList(), True: SortedList()}
-        """The finished tasks in the order of `retained_from_ms`. Those with a key are under True,
-        because their retention differs."""
+        """The finished tasks in the order of `retained_from_ms`. Those of `stays_for_its_key`
+        are under True, because their retention differs."""
         self.kept: SortedList[Timer] = SortedList()
         """The dead tasks that have left `finished`, because they outlast their retention."""
         self.by_key: dict[tuple[str, str], int] = {}
@@ -357,7 +361,7 @@ class TaskIndex:
         timer = (from_ms << NUMBER_BITS) + task.number
         if stage == DEAD and timer in self.kept:
             return self.kept, timer
-        return self.finished[task.key != ""], timer
+        return self.finished[stays_for_its_key(task)], timer
 
     def _buckets_of(self, queue: str, host: str) -> tuple[Bucket, ...]:
         buckets = self._groups.get((queue, host))

@@ -9,33 +9,25 @@ payload.
 """
 
 import json
-from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from hashlib import blake2b
-from itertools import islice
 from operator import itemgetter
-from sys import intern
 from typing import TypeAlias
-
-from msgspec.structs import replace
-from sortedcontainers import SortedList
 
 from nefia.api.queue import KEY_IS_TAKEN
 from nefia.state import footprint
 from nefia.state.commands import DEFAULT_QUEUE, NewTask, PushPeriod, PushTasks
-from nefia.state.limits import MAX_EXPIRIES_PER_APPLY
+from nefia.state.migrations.single_keys import SingleKeys
+from nefia.state.queue.packed_keys import PackedKey, PackedKeys
 from nefia.state.records import Refusal, SpentKey, Task
-from nefia.state.tables import SortedTable, canonical_plain
+from nefia.state.tables import canonical_plain
 
-Holder: TypeAlias = Task | SpentKey
+Holder: TypeAlias = Task | PackedKey | SpentKey
 """What holds a key."""
 
-_QUEUE_DIGEST_BYTES = 6
 _KEY_DIGEST_BYTES = 10
 _HOST_DIGEST_BYTES = 6
 _PAYLOAD_DIGEST_BYTES = 8
-_LAST_NAME = "~"
-"""It sorts after every name of a spent key."""
 
 
 def conflict(push: PushTasks, holder_of: Callable[[str, str], Holder | None]) -> Refusal | None:
@@ -68,13 +60,13 @@ def _difference(push: PushTasks, first: Holder | NewTask, new: NewTask) -> str:
 
 
 def _has_host(first: Holder | NewTask, host: str) -> bool:
-    if isinstance(first, SpentKey):
+    if isinstance(first, PackedKey | SpentKey):
         return first.content.startswith(_digest(host, _HOST_DIGEST_BYTES))
     return first.host == host
 
 
 def _has_payload(first: Holder | NewTask, payload: bytes) -> bool:
-    if isinstance(first, SpentKey):
+    if isinstance(first, PackedKey | SpentKey):
         return first.content.endswith(_digest(_value(payload), _PAYLOAD_DIGEST_BYTES))
     return first.payload == payload or _value(first.payload) == _value(payload)
 
@@ -101,86 +93,69 @@ def _digest(value: object, size_bytes: int) -> bytes:
     return blake2b(canonical_plain(value), digest_size=size_bytes).digest()
 
 
-def _prefix_of(queue: str) -> str:
-    return _digest(queue, _QUEUE_DIGEST_BYTES).hex()
-
-
-def _name_of(queue: str, key: str) -> str:
-    """The names of one queue's keys have the same beginning, by which they are removed."""
-    return _prefix_of(queue) + _digest((queue, key), _KEY_DIGEST_BYTES).hex()
+def _digest_of_key(queue: str, key: str) -> bytes:
+    return _digest((queue, key), _KEY_DIGEST_BYTES)
 
 
 class SpentKeys:
-    """The keys of evicted tasks. Only `table` is replicated."""
+    """The keys of evicted tasks. Those that were spent below feature level 13 stay `single`."""
 
-    def __init__(self, keys: Iterable[SpentKey] = ()) -> None:
-        self.table: SortedTable[SpentKey] = SortedTable()
-        self.by_queue: Counter[str] = Counter()
-        """The number of keys of each queue that has any."""
-        self._by_expiry: SortedList[SpentKey] = SortedList()
-        for key in keys:
-            self.store(key)
+    def __init__(self) -> None:
+        self.single = SingleKeys()
+        self.packed = PackedKeys()
+
+    def __bool__(self) -> bool:
+        return bool(self.packed.by_queue or self.single.by_queue)
+
+    @property
+    def queues(self) -> list[str]:
+        return [*self.single.by_queue | self.packed.by_queue]
 
     @property
     def footprint_bytes(self) -> int:
-        keys_bytes = footprint.SPENT_KEY_BYTES * len(self.table.records)
-        return keys_bytes + footprint.SPENT_QUEUE_BYTES * len(self.by_queue)
+        names = len(self.single.by_queue) + len(self.packed.by_queue)
+        single_bytes = footprint.SPENT_KEY_BYTES * len(self.single.table.records)
+        return single_bytes + self.packed.footprint_bytes + footprint.SPENT_QUEUE_BYTES * names
 
     def bytes_of(self, queue: str) -> int:
-        return footprint.SPENT_KEY_BYTES * self.by_queue[queue]
+        single_bytes = footprint.SPENT_KEY_BYTES * self.single.by_queue[queue]
+        return single_bytes + footprint.PACKED_KEY_BYTES * self.packed.by_queue[queue]
 
-    def find(self, queue: str, key: str, now: int) -> SpentKey | None:
-        if queue not in self.by_queue:
-            return None
-        found = self.table.records.get(_name_of(queue, key))
-        return found if found and found.expires_ms > now else None
+    def find(self, queue: str, key: str, now: int) -> PackedKey | SpentKey | None:
+        for kept in (self.packed, self.single):
+            if queue in kept.by_queue:
+                found = kept.find(queue, _digest_of_key(queue, key))
+                if found and found.expires_ms > now:
+                    return found
+        return None
 
-    def spend(self, task: Task, expires_ms: int) -> None:
+    def spend(self, task: Task, expires_ms: int, packs: bool) -> None:
         """Keep the key of a task that is evicted."""
         host = _digest(task.host, _HOST_DIGEST_BYTES)
         payload = _digest(_value(task.payload), _PAYLOAD_DIGEST_BYTES)
-        name = _name_of(task.queue, task.key)
-        self.store(SpentKey(expires_ms, name, task.queue, task.number, host + payload))
-
-    def store(self, key: SpentKey) -> None:
-        if overdue := self.table.records.get(key.name):
-            self._remove(overdue)
-        key = replace(key, queue=intern(key.queue))
-        self.table.put(key.name, key)
-        self.by_queue[key.queue] += 1
-        self._by_expiry.add(key)
+        digest = _digest_of_key(task.queue, task.key)
+        kept = self.packed if packs else self.single
+        kept.add(task.queue, PackedKey(expires_ms, digest, task.number, host + payload))
 
     def count(self, queue: str) -> int:
         """Return the number of the keys of a queue, or with "" of all."""
-        return self.by_queue[queue] if queue else len(self.table.records)
+        counts = self.single.by_queue, self.packed.by_queue
+        return sum(each[queue] if queue else each.total() for each in counts)
 
     def remove_some(self, queue: str, most: int) -> int:
-        """Remove keys of a queue, or with "" of any. Return how many."""
-        prefix = _prefix_of(queue) if queue else ""
-        names = list(islice(self.table.keys.irange(prefix, prefix + _LAST_NAME), most))
-        for name in names:
-            self._remove(self.table.records[name])
-        return len(names)
+        """Remove about so many keys of a queue, or with "" of any. Return how many."""
+        removed = self.single.remove_some(queue, most)
+        return removed + self.packed.remove_some(queue, most - removed)
 
     @property
     def next_expiry_ms(self) -> int | None:
-        return self._by_expiry[0].expires_ms if self._by_expiry else None
+        times = self.single.next_expiry_ms, self.packed.next_expiry_ms
+        return min((each for each in times if each is not None), default=None)
 
     def is_overdue(self, position: int, now: int) -> bool:
-        """Tell whether more than `position` keys have expired."""
-        return len(self._by_expiry) > position and self._by_expiry[position].expires_ms <= now
+        """Tell whether `expire` has more than `position` steps to take."""
+        return self.single.is_overdue(position, now) or self.packed.is_overdue(position, now)
 
     def expire(self, now: int) -> bool:
         """Remove a bounded number of expired keys. Returns True if none are left overdue."""
-        for _ in range(MAX_EXPIRIES_PER_APPLY):
-            if not self.is_overdue(0, now):
-                return True
-            self._remove(self._by_expiry[0])
-        return False
-
-    def _remove(self, key: SpentKey) -> None:
-        self.table.remove(key.name)
-        self._by_expiry.remove(key)
-        self.by_queue[key.queue] -= 1
-        if not self.by_queue[key.queue]:
-            del self.by_queue[key.queue]
+        return all([self.single.expire(now), self.packed.expire(now)])

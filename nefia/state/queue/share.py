@@ -114,7 +114,7 @@ def is_used_up(queue: Queue, now: int) -> bool:
 def largest_queue(queue: Queue) -> str:
     """Return the name of the queue whose finished tasks and keys take the most, or ""."""
     sizes = Counter(queue.finished.bytes_by_queue())
-    for name in queue.spent.by_queue:
+    for name in queue.spent.queues:
         sizes[name] += queue.spent.bytes_of(name)
     return max(sorted(sizes), key=sizes.__getitem__, default="")
 
@@ -135,6 +135,8 @@ def refusal(queue: Queue) -> Refusal:
     if queue.may_evict:
         keys = format_size(queue.spent.footprint_bytes)
         cause = f"Tasks that have not succeeded stay for a day, and so do keys, which take {keys}."
+        if queue.level is not None:
+            cause += " For later keys, nefia queue set --key-lifetime can shorten that."
     else:
         cause = "They stay for the task_retention in nefia.yaml, which you can shorten or delete."
     return Refusal(

@@ -37,7 +37,7 @@ A key names one task of its queue until `KEY_MEMORY_MS` after that task has fini
 key in use returns the existing task unchanged. So a task with a key is kept at least that long,
 or else its key is (`keys`). If it is kept longer it loses its key, and it cannot be retried while
 another task has that key. For the task of a period, these times count from the period's end if that
-is later.
+is later. A queue may choose a shorter time for the keys of its plain pushes (`KeyLifetime`).
 
 From feature level 11 on, a client's push is refused if its key stands for another task (`keys`).
 """
@@ -65,10 +65,12 @@ from nefia.base.feature_levels import LEVEL_OF_0_12
 from nefia.state import commands, footprint
 from nefia.state.commands import DEFAULT_QUEUE, NewTask
 from nefia.state.limits import (
+    KEY_MEMORY_MS,
     MAX_ANSWER_BYTES,
     MAX_CLAIM_TASKS,
     MAX_EXPIRIES_PER_APPLY,
     MAX_GROWN_TASKS_BYTES,
+    MAX_KEY_LIFETIMES,
     MAX_NAMED_BYTES,
     MAX_RESULT_BYTES,
     MAX_SWEPT_TASKS,
@@ -93,12 +95,12 @@ from nefia.state.queue.finished import FinishedTasks
 from nefia.state.queue.index import (
     ANY,
     DELAYED,
-    KEY_MEMORY_MS,
     READY,
     ReadyTasks,
     TaskIndex,
     next_to_claim,
     oldest_to_claim,
+    stays_for_its_key,
     timer_ms,
     timer_number,
 )
@@ -119,6 +121,7 @@ from nefia.state.records import (
     DeadTaskKeeping,
     Detached,
     HostOrder,
+    KeyLifetime,
     Outcome,
     OvertakenOutcome,
     Period,
@@ -131,6 +134,7 @@ from nefia.state.records import (
     Refusal,
     Schedule,
     SpentKey,
+    SpentKeyBlock,
     StoppingOutcome,
     SuccessBlock,
     SweepOutcome,
@@ -210,10 +214,13 @@ def interned(task: Task) -> Task:
         created_ms=_interned_ms(task.created_ms),
         updated_ms=_interned_ms(task.updated_ms),
         finished_ms=_interned_ms(task.finished_ms),
+        key_lifetime_ms=task.key_lifetime_ms and _interned_ms(task.key_lifetime_ms),
     )
 
 
-def _as_pushed(number: int, new: NewTask, schedule: str | None, now: int) -> Task:
+def _as_pushed(
+    number: int, new: NewTask, now: int, schedule: str | None = None, key_lifetime_ms: int = 0
+) -> Task:
     return Task(
         number,
         intern(new.queue or DEFAULT_QUEUE),
@@ -234,12 +241,14 @@ def _as_pushed(number: int, new: NewTask, schedule: str | None, now: int) -> Tas
         now,
         0,  # finished_ms
         schedule,
+        None,  # ending
+        key_lifetime_ms,
     )
 
 
 def _stand_in(number: int, new: NewTask, state: TaskState, now: int) -> Task:
     """Return the answer to a push of `new`, whose key belongs to a task that has gone."""
-    task = replace(_as_pushed(number, new, None, now), state=state)
+    task = replace(_as_pushed(number, new, now), state=state)
     return _finished(task, state, now, result=b"", error=NOT_KEPT) if task.is_finished else task
 
 
@@ -323,6 +332,7 @@ class Queue:
         self.successes = Successes()
         self.passing_bytes = sum(map(footprint.of_passing, tasks))
         """What the leased tasks count, and the errors of those that wait (`reserves`)."""
+        self.key_lifetimes: Table[str, KeyLifetime] = Table()
         self.streaks = Streaks()
         self.retention: TaskRetention | None = next(iter(of.get(TaskRetention, ())), None)
         """None below feature level 12, where finished tasks have no share of the limit."""
@@ -359,11 +369,16 @@ class Queue:
             Detached: (self.detached.table, self._load_detached),
             RedoneTask: (self.failed.redone, self.failed.load),
             SuccessBlock: (self.successes.blocks, self.successes.store),
-            SpentKey: (self.spent.table, self.spent.store),
+            KeyLifetime: (self.key_lifetimes, self._store_key_lifetime),
+            SpentKeyBlock: (self.spent.packed.table, self.spent.packed.store),
+            SpentKey: (self.spent.single.table, self.spent.single.store),
         }
 
     def _load_detached(self, record: Detached) -> None:
         self.detached.load(record, self.table.get(record.number))
+
+    def _store_key_lifetime(self, record: KeyLifetime) -> None:
+        self.key_lifetimes.put(record.queue, record)
 
     def load(self, record: AboutTasks) -> None:
         """Add a restored record, after the tasks."""
@@ -496,16 +511,20 @@ class Queue:
         """Return what a task stores for an ending, which below feature level 13 is nothing."""
         return None if self.level is None else ending
 
-    def _schedule_for(self, push: commands.PushTasks, new: NewTask) -> str | None:
-        """Return what a new task stores for its schedule."""
+    def _new_task(self, push: commands.PushTasks, number: int, new: NewTask, now: int) -> Task:
         if self.level is None:
-            return None
-        if new.key and new.queue in self.reserved():
-            return intern(new.queue)
+            return _as_pushed(number, new, now)
+        if not new.key:
+            return _as_pushed(number, new, now, schedule="")
+        if new.queue in self.reserved():
+            return _as_pushed(number, new, now, schedule=intern(new.queue))
         # The copy of a failed run has a period only in order to stay as long as that run.
         if isinstance(push, commands.PushPeriod) and not push.schedule.startswith(RETRY_OF):
-            return intern(push.schedule)
-        return ""
+            return _as_pushed(number, new, now, schedule=intern(push.schedule))
+        chosen = self.key_lifetimes.records.get(new.queue or DEFAULT_QUEUE)
+        if chosen and type(push) in commands.PLAIN_PUSHES:  # An event is recognized for a day.
+            return _as_pushed(number, new, now, schedule="", key_lifetime_ms=chosen.lifetime_ms)
+        return _as_pushed(number, new, now, schedule="")
 
     def end_entry(self) -> None:
         self.flush()
@@ -621,8 +640,7 @@ class Queue:
                 number, state = existing[position]
                 tasks.append(self.table.get(number) or _stand_in(number, new, state, then_ms))
             else:
-                schedule = self._schedule_for(push, new)
-                tasks.append(_as_pushed(next(numbers), new, schedule, then_ms))
+                tasks.append(self._new_task(push, next(numbers), new, then_ms))
         return TasksOutcome(tuple(tasks), tuple([it not in existing for it in range(len(tasks))]))
 
     def push_period(self, command: commands.PushPeriod, now: int) -> Outcome:
@@ -672,6 +690,25 @@ class Queue:
             for new in command.tasks
         )
 
+    def set_key_lifetime(self, command: commands.SetKeyLifetime, _: int) -> Outcome:
+        """It applies to later pushes. A task keeps its own, so no expired key ever returns."""
+        name = command.queue
+        lifetimes = self.key_lifetimes
+        if command.lifetime_ms == KEY_MEMORY_MS:
+            if name in lifetimes.records:
+                lifetimes.remove(name)
+        elif name in self.reserved():
+            return Refusal("conflict", f"The queue {name} is that of a schedule, whose keys stay.")
+        elif name not in lifetimes.records and len(lifetimes.records) >= MAX_KEY_LIFETIMES:
+            return Refusal(
+                "conflict",
+                f"{MAX_KEY_LIFETIMES} queues have a lifetime for their keys, which is the limit. "
+                "Give 24h to one that needs none.",
+            )
+        else:
+            lifetimes.put(name, KeyLifetime(name, command.lifetime_ms))
+        return TimeOutcome()
+
     def _keyed_bytes(self, tasks: Sequence[NewTask], now: int) -> int:
         """Return the size of the tasks in the answer to those of `tasks` that have a key."""
         sizes: dict[tuple[str, str], int] = {}
@@ -687,7 +724,7 @@ class Queue:
     def _push_one(self, push: commands.PushTasks, new: NewTask, now: int) -> tuple[Task, bool]:
         """Add a task unless another holds its key. Return the task, and whether it is new."""
         if new.key and (holder := self._holder(new.queue or DEFAULT_QUEUE, new.key, now)):
-            if isinstance(holder, SpentKey):
+            if not isinstance(holder, Task):
                 return _stand_in(holder.number, new, DONE, now), False
             return holder, False
         (task,) = self._add(push, (new,), now)
@@ -698,7 +735,7 @@ class Queue:
     def _add(self, push: commands.PushTasks, tasks: Sequence[NewTask], now: int) -> list[Task]:
         """Add all tasks. If one raises an exception, nothing has changed."""
         added = [
-            _as_pushed(number, new, self._schedule_for(push, new), now)
+            self._new_task(push, number, new, now)
             for number, new in enumerate(tasks, self.last_task + 1)
         ]
         for task in added:
@@ -727,7 +764,7 @@ class Queue:
         return self.spent.find(queue, key, now)
 
     def _key_expiry_ms(self, finished: Task) -> int:
-        return self.index.retained_from_ms(finished) + KEY_MEMORY_MS
+        return self.index.retained_from_ms(finished) + (finished.key_lifetime_ms or KEY_MEMORY_MS)
 
     def claim(self, command: commands.ClaimTasks, now: int) -> Outcome:
         """Lease ready tasks. It stops early if the answer gets too large, but not before one."""
@@ -1179,7 +1216,7 @@ class Queue:
                 is_done = False
         if self.index.kept and not self._drop_kept():
             is_done = False
-        if self.spent.by_queue and not self.spent.expire(now):
+        if self.spent and not self.spent.expire(now):
             is_done = False
         if not self.successes.expire(now):
             is_done = False
@@ -1200,14 +1237,20 @@ class Queue:
         left = MAX_EVICTIONS
         for tasks in self.finished.take_spare(now):
             for task in tasks:
-                if task.key and (expires_ms := self._key_expiry_ms(task)) > now:
-                    self.spent.spend(task, expires_ms)
+                if task.key and self._spend_key(task, now):
                     left -= 1 + len(task.payload) // DIGESTED_BYTES
             self.successes.note_evicted(tasks, now)
             self._drop(tasks)
             left -= len(tasks) + effort(tasks[-1].size_bytes)  # Only a batch's last can be large.
             if left <= 0 or self.finished_bytes <= wanted_bytes:
                 return
+
+    def _spend_key(self, task: Task, now: int) -> bool:
+        """Keep the key of a done task that goes, unless it has expired. Tell whether it is kept."""
+        expires_ms = self._key_expiry_ms(task)
+        if expires_ms > now:
+            self.spent.spend(task, expires_ms, packs=self.level is not None)
+        return expires_ms > now
 
     def cut_results(self, wanted_bytes: int, now: int) -> None:
         """Cut a bounded number of failed tasks' results, until the long ones take only so much."""
@@ -1242,7 +1285,7 @@ class Queue:
 
     def expiry_ms_of(self, task: Task) -> int:
         """Return when the retention of a finished task ends."""
-        return self.index.retained_from_ms(task) + self._kept_ms(bool(task.key))
+        return self.index.retained_from_ms(task) + self._kept_ms(stays_for_its_key(task))
 
     def _kept_ms(self, has_key: bool) -> int:
         return max(self.retention_ms, KEY_MEMORY_MS) if has_key else self.retention_ms
@@ -1259,6 +1302,8 @@ class Queue:
             if task.state is DEAD and self.keeping and self.dead.is_outstanding(task):
                 self.set_fate(DeadTaskFate(task.number, is_made_good=False))
             else:
+                if task.key_lifetime_ms and self._spend_key(task, now):
+                    left -= 1 + len(task.payload) // DIGESTED_BYTES
                 self._remove(task.number)
             left -= self._effort(task)
         return False

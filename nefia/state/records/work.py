@@ -24,6 +24,8 @@ from nefia.state.validation import between, sorted_labels
 
 MAX_DIGEST_BYTES = 32
 """The longest digest in a `SpentKey`."""
+PACKED_KEY_BYTES = 38
+KEYS_IN_BLOCK = 128
 SUCCESSES_IN_BLOCK = 1024
 FACTS_BYTES = 36
 """What a task's `ending` and an empty `schedule` take in an answer."""
@@ -133,6 +135,8 @@ class Task(Value, Record, frozen=True):
     """The schedule whose run it is; "" if there is none. Read it with `queue.facts.schedule_of`."""
     ending: Annotated[Ending | None, Since(13)] = None
     """How its last attempt has ended. Read it with `queue.facts.ending_of`."""
+    key_lifetime_ms: Annotated[int, Since(13)] = 0
+    """The `KeyLifetime` of its queue when it was pushed; 0 for the usual one."""
     has_used_reserve: Annotated[bool, Since(13)] = False
     """True if the newest attempt has made its one push into a full state (`queue.reserves`)."""
     is_restored: Annotated[bool, Since(13)] = False
@@ -141,7 +145,8 @@ class Task(Value, Record, frozen=True):
     def level_of_values(self) -> int:
         """This is quicker than the general way, and each task of a snapshot is asked."""
         has_facts = self.schedule is not None or self.ending is not None
-        return LEVEL_OF_0_12 if has_facts or self.has_used_reserve or self.is_restored else 0
+        has_notes = self.key_lifetime_ms or self.has_used_reserve or self.is_restored
+        return LEVEL_OF_0_12 if has_facts or has_notes else 0
 
     def check(self) -> None:
         validation.task_options(self.queue, self.host, self.priority, 0, self.max_attempts)
@@ -158,6 +163,7 @@ class Task(Value, Record, frozen=True):
             validation.printable("worker", self.worker)
         if self.schedule:
             validation.printable("schedule", self.schedule, limits.MAX_KEY_BYTES)
+        between("key_lifetime_ms", self.key_lifetime_ms, 0, limits.KEY_MEMORY_MS)
         self.check_times()
         if not self._is_possible:
             raise InvalidArgument(
@@ -286,7 +292,10 @@ class QueueLevel(Value, Record, frozen=True):
 
 
 class SpentKey(Value, Record, frozen=True, order=True):
-    """The key of a successful task that was evicted (`queue.keys`). It sorts by its expiry."""
+    """The key of a successful task that was evicted (`queue.keys`). It sorts by its expiry.
+
+    From feature level 13 on, a key is stored in a `SpentKeyBlock` instead.
+    """
 
     stored = Stored("spent_key", type_byte=106, level=12, key=("name",), restore=Restore.REPLACE)
 
@@ -305,6 +314,44 @@ class SpentKey(Value, Record, frozen=True, order=True):
         validation.not_empty("queue", self.queue)
         between("number", self.number, 1, limits.MAX_COUNTED)
         validation.at_most("content", len(self.content), MAX_DIGEST_BYTES)
+
+
+class SpentKeyBlock(Value, Record, frozen=True):
+    """Up to `KEYS_IN_BLOCK` spent keys of one queue (`queue.packed_keys`)."""
+
+    stored = Stored(
+        "spent_key_block", type_byte=115, level=13, key=("queue", "first"), restore=Restore.REPLACE
+    )
+
+    queue: str
+    first: bytes
+    """The block has the keys whose digests lie between this and the next block's."""
+    keys: bytes
+    """`PACKED_KEY_BYTES` for each key, in the order of their expiry."""
+
+    def check(self) -> None:
+        validation.not_empty("queue", self.queue)
+        validation.at_most("first", len(self.first), MAX_DIGEST_BYTES)
+        count, rest = divmod(len(self.keys), PACKED_KEY_BYTES)
+        if rest or not 0 < count <= KEYS_IN_BLOCK:
+            raise InvalidArgument(f"A block of the keys of {self.queue} has an impossible size.")
+
+
+class KeyLifetime(Value, Record, frozen=True):
+    """Says that a queue holds the keys of its finished tasks for less than a day."""
+
+    stored = Stored(
+        "key_lifetime", type_byte=116, level=13, key=("queue",), restore=Restore.REPLACE
+    )
+
+    queue: str
+    lifetime_ms: int
+
+    def check(self) -> None:
+        validation.not_empty("queue", self.queue)
+        validation.lasts(
+            "key_lifetime", self.lifetime_ms, limits.MIN_KEY_MEMORY_MS, limits.KEY_MEMORY_MS
+        )
 
 
 class SuccessBlock(Value, Record, frozen=True, order=True):
@@ -410,7 +457,15 @@ class Detached(Value, Record, frozen=True):
 
 
 AboutTasks: TypeAlias = (
-    SpentKey | SuccessBlock | RedoneTask | DeadTaskFate | HostOrder | TaskPlace | Detached
+    SpentKey
+    | SpentKeyBlock
+    | KeyLifetime
+    | SuccessBlock
+    | RedoneTask
+    | DeadTaskFate
+    | HostOrder
+    | TaskPlace
+    | Detached
 )
 """The records of the queue that a restore carries after the tasks."""
 QueueSetting: TypeAlias = DeadTaskKeeping | TaskRetention | QueueLevel
