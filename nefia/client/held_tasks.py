@@ -11,7 +11,7 @@ it are then sent after 5 ms, and the 17 tasks behind it are returned after 30 ms
 | RUNNING  | its time limit fails the attempt                               |
 | FINISHED | its report is sent, or sent again                              |
 
-The state decides which tasks may be claimed ahead (`state.queue.tasks.Queue.is_claimed_alone`).
+The state decides which tasks may be claimed ahead (`state.queue.claims.is_claimed_alone`).
 """
 
 import logging

@@ -7,6 +7,7 @@ that token, and changes nothing. The claim finds its request id in the worker's 
 
 from nefia.state.commands import AckTask, Exchange, FailTask, Report
 from nefia.state.memory_limit import Budget
+from nefia.state.queue import attempts
 from nefia.state.queue.tasks import Queue
 from nefia.state.records import CANCELLED, DEAD, LeasesOutcome, Outcome, Refusal, Task, TasksOutcome
 
@@ -37,19 +38,19 @@ def _is_repeated(report: Report, task: Task) -> bool:
 
 def _apply(report: Report, task: Task, queue: Queue, budget: Budget, now: int) -> Outcome:
     if not isinstance(report, AckTask | FailTask):
-        return queue.release([(task.number, report.token)], now)
+        return attempts.release(queue, [(task.number, report.token)], now)
     if refusal := budget.refusal(report, adds_id=False, now=now):
         return refusal
     if isinstance(report, FailTask):
         return fail(queue, budget, report, now)
     if task.state is DEAD:  # The budget has counted on the room that an unfinished task frees.
         budget.spare_bytes = 0
-    return queue.ack_even_if_late(task, report, now)
+    return attempts.ack_even_if_late(queue, task, report, now)
 
 
 def fail(queue: Queue, budget: Budget, report: FailTask, now: int) -> Outcome:
     """Apply a failure that has been admitted, whether it has come in an exchange or alone."""
-    return queue.fail(report, now, has_room=budget.has_room_for_error(report))
+    return attempts.fail(queue, report, now, has_room=budget.has_room_for_error(report))
 
 
 def still_leased(first: LeasesOutcome, queue: Queue, now: int) -> Outcome:

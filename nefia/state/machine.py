@@ -39,7 +39,7 @@ from nefia.state.kv import KvStore
 from nefia.state.memory_limit import Budget
 from nefia.state.migrations import assignments, lost_defaults, vpn_restores
 from nefia.state.migrations.entries_format3 import Format3Change
-from nefia.state.queue import share
+from nefia.state.queue import attempts, claims, expiry, manage, pushes, share, transitions
 from nefia.state.queue.detached import DetachedTasks
 from nefia.state.queue.index import timer_ms
 from nefia.state.queue.order import HostOrders
@@ -300,41 +300,41 @@ class Machine:
         queue = self._queue
         fail_within_limit = partial(fail, queue, self.budget)
         return {
-            PushTasks: queue.push,
-            commands.PushInSlot: queue.push,
-            commands.PushByTask: queue.push_by_task,
-            commands.PushByTaskInSlot: queue.push_by_task,
-            commands.PushBeaconEvent: queue.push_beacon_event,
-            commands.PushClusterEvent: queue.push,
+            PushTasks: partial(pushes.push, queue),
+            commands.PushInSlot: partial(pushes.push, queue),
+            commands.PushByTask: partial(pushes.push_by_task, queue),
+            commands.PushByTaskInSlot: partial(pushes.push_by_task, queue),
+            commands.PushBeaconEvent: partial(pushes.push_beacon_event, queue),
+            commands.PushClusterEvent: partial(pushes.push, queue),
             commands.PushPeriod: partial(self.schedules.push_period, queue),
             commands.BeginSchedule: self.schedules.begin,
             commands.PushRun: partial(self.schedules.push_run, queue, self.budget),
             commands.EndSchedule: partial(self.schedules.end, queue),
-            commands.ClaimTasks: queue.claim,
-            commands.ClaimOldestTasks: queue.claim,
-            commands.ClaimTasksV4: queue.claim,
-            commands.ClaimOldestTasksV4: queue.claim,
-            commands.ClaimInSlot: queue.claim,
-            commands.ClaimInOrder: queue.claim,
-            commands.ExtendTask: queue.extend,
-            commands.DetachTask: queue.detach,
-            commands.AckTask: queue.ack,
-            commands.AckAction: queue.ack_action,
-            commands.AckWithLongResult: queue.ack,
-            commands.AckWithSubstitute: queue.ack,
-            commands.AckWithEnding: queue.ack,
+            commands.ClaimTasks: partial(claims.claim, queue),
+            commands.ClaimOldestTasks: partial(claims.claim, queue),
+            commands.ClaimTasksV4: partial(claims.claim, queue),
+            commands.ClaimOldestTasksV4: partial(claims.claim, queue),
+            commands.ClaimInSlot: partial(claims.claim, queue),
+            commands.ClaimInOrder: partial(claims.claim, queue),
+            commands.ExtendTask: partial(claims.extend, queue),
+            commands.DetachTask: partial(claims.detach, queue),
+            commands.AckTask: partial(attempts.ack, queue),
+            commands.AckAction: partial(attempts.ack_action, queue),
+            commands.AckWithLongResult: partial(attempts.ack, queue),
+            commands.AckWithSubstitute: partial(attempts.ack, queue),
+            commands.AckWithEnding: partial(attempts.ack, queue),
             commands.FailWithEnding: fail_within_limit,
             commands.FailTask: fail_within_limit,
             commands.FailWithLongError: fail_within_limit,
             commands.PostponeTask: fail_within_limit,
             commands.ReleaseClaim: _weakly(self._release_claim),
             commands.ReleaseDelivery: _weakly(self._release_claim),
-            commands.SetKeyLifetime: queue.set_key_lifetime,
-            commands.CancelTask: queue.cancel,
-            commands.RetryTask: queue.retry,
-            commands.SweepTasks: queue.sweep,
-            commands.RemoveTasks: queue.remove,
-            commands.RemoveMatchingTasks: queue.remove_matching,
+            commands.SetKeyLifetime: partial(pushes.set_key_lifetime, queue),
+            commands.CancelTask: partial(manage.cancel, queue),
+            commands.RetryTask: partial(manage.retry, queue),
+            commands.SweepTasks: partial(manage.sweep, queue),
+            commands.RemoveTasks: partial(manage.remove, queue),
+            commands.RemoveMatchingTasks: partial(manage.remove_matching, queue),
         }
 
     # Changes.
@@ -403,7 +403,9 @@ class Machine:
             self._nothing_overdue = False
         if not self._nothing_overdue:
             self._queue.flush()
-            if self._queue.has_due_timer(now):  # A lease that runs out adds an error to its task.
+            if expiry.has_due_timer(
+                self._queue, now
+            ):  # A lease that runs out adds an error to its task.
                 self.budget.spare_bytes = 0
             self._nothing_overdue = self._expire(now)
         command = change.command
@@ -419,7 +421,9 @@ class Machine:
         outcome = self._requests.first_outcome(request_id, command, now)
         if type(outcome) is PushedOutcome:
             assert isinstance(command, PushTasks)
-            return self._queue.repeat_push(command, outcome, self._requests.asked_ms(request_id))
+            return pushes.repeat_push(
+                self._queue, command, outcome, self._requests.asked_ms(request_id)
+            )
         adds_id = not self._requests.replaces_one(command)
         outcome = outcome or self.budget.refusal(command, adds_id, now)
         if outcome is None:
@@ -455,7 +459,7 @@ class Machine:
         """Expire a bounded number of records. Returns True if none are left overdue."""
         ended = (
             self._sessions.expire(now - now % self._session_gc_ms),
-            self._queue.expire(now),
+            expiry.expire(self._queue, now),
             self._requests.expire(now),
             self._requests.slots.expire(now),
             self.tunnels.grants.expire(now),
@@ -470,16 +474,16 @@ class Machine:
         self.skip(index)
         self._queue.last_token = max(self._queue.last_token, first_of_epoch(term))
         if configuration.features >= DeadTaskKeeping.stored.level:
-            self._queue.begin_keeping()
+            transitions.begin_keeping(self._queue)
         if configuration.features >= TRIALS_LEVEL:
-            self._queue.begin_evicting()
+            transitions.begin_evicting(self._queue)
             self.budget.spare_bytes = 0
             lost_defaults.end(self.tunnels)
         if configuration.features >= LEVEL_OF_0_12:
-            self._queue.begin_level_13()
+            transitions.begin_level_13(self._queue)
         self._history.configured(index, term, self.time_ms, configuration)
         if configuration.note.kind == RECOVERED:  # A restore from a backup begins like this too.
-            self._queue.mark_restored()
+            transitions.mark_restored(self._queue)
             self.tunnels.void_after_recovery()
             data.void_after_recovery(self.service_lease, self.time_ms)
         for revoked in configuration.revoked_names:
@@ -491,7 +495,7 @@ class Machine:
     def _acquire_tenure(
         self, command: commands.AcquireTenure | commands.PledgeTenure, now: int
     ) -> Outcome:
-        self._queue.end_leases_before(command.term, now)
+        attempts.end_leases_before(self._queue, command.term, now)
         return self.service_lease.acquire(command, now)
 
     def _set_retention(self, command: commands.SetRetention, _: int) -> Outcome:
@@ -531,7 +535,7 @@ class Machine:
         return outcome
 
     def _release_claim(self, command: commands.ReleaseClaim, now: int) -> Outcome:
-        return self._queue.release(self._requests.withdraw(command), now)
+        return attempts.release(self._queue, self._requests.withdraw(command), now)
 
     def _advance_time(self, _: commands.AdvanceTime, now: int) -> Outcome:
         if self._pending_restore is not None and self._pending_restore.end_ms <= now:
@@ -596,7 +600,7 @@ class Machine:
         now = max(self.time_ms, new.begin.time_ms)
         self.tunnels = self._tunnels_after(command, new, now)
         self.time_ms = now
-        new.queue.take_over_from(old)
+        transitions.take_over_from(new.queue, old)
         new.queue.last_token = max(new.queue.last_token, command.first)
         new.sessions.table.observe = self._sessions.table.observe
         new.kv.entry_term = self.kv.entry_term
@@ -680,7 +684,7 @@ class Machine:
         """
         times = (
             self._sessions.next_expiry_ms(self.time_ms, self._session_gc_ms),
-            self._queue.next_expiry_ms,
+            expiry.next_expiry_ms(self._queue),
             self.budget.next_eviction_ms,
             self._requests.next_expiry_ms,
             self.tunnels.next_expiry_ms(self.time_ms),
@@ -800,7 +804,7 @@ class Machine:
 
     def expiry_ms_of(self, task: Task) -> int:
         """Return when the retention of a finished task ends."""
-        return self._queue.expiry_ms_of(task)
+        return expiry.expiry_ms_of(self._queue, task)
 
     def largest_queue(self) -> tuple[str, TaskState] | None:
         """See `TaskIndex.largest_queue`."""
@@ -855,7 +859,7 @@ class Machine:
 
     def has_backlog(self, time_ms: int) -> bool:
         """Return True if more tasks may be overdue at `time_ms` than one change can expire."""
-        return self._queue.has_backlog(time_ms) or self.budget.has_backlog(time_ms)
+        return expiry.has_backlog(self._queue, time_ms) or self.budget.has_backlog(time_ms)
 
     def take_work(self) -> int:
         """Return how many changes of tasks were applied since the last call."""
@@ -867,7 +871,7 @@ class Machine:
         """Return how many tasks a claim with these filters ("": any) could take."""
         if in_order:
             return self._queue.order.claimable(queue, host)
-        return sum(map(len, self._queue.ready(queue, host)))
+        return sum(map(len, claims.ready(self._queue, queue, host)))
 
     @property
     def never_had_peers(self) -> bool:

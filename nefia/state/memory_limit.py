@@ -25,7 +25,7 @@ From feature level 12 on, these rules come on top:
   than pushes, up to the ceiling of the essential request ids. Pushes leave the last sixteenth of
   the limit to such work. So neither a backlog nor its results stop the store and the sessions.
 * A result or a short error is always admitted. Instead, no task is claimed while the state is above
-  the ceiling of ongoing work, and the number of leases is bounded (`queue.tasks.most_leases`).
+  the ceiling of ongoing work, and the number of leases is bounded (`queue.claims.most_leases`).
 
 From feature level 13 on, a running task and a small queue can push into a full state
 (`queue.reserves`), and a long error is shortened instead of refused.
@@ -49,7 +49,7 @@ from nefia.state.commands import PLAIN_PUSHES, Command, NewTask, PushTasks, PutV
 from nefia.state.deduplication import RequestCache, without_payloads
 from nefia.state.footprint import MAX_CHARACTER_BYTES, MAX_NEW_KEY_BYTES, MAX_NEW_TASK_BYTES
 from nefia.state.kv import KvStore
-from nefia.state.queue import reserves, share
+from nefia.state.queue import claims, pushes, reserves, share
 from nefia.state.queue.tasks import Queue
 from nefia.state.records import (
     NoRoomYet,
@@ -389,7 +389,9 @@ class Budget:
         if claim.queue.startswith(commands.OWN_QUEUE_PREFIX):
             return None
         is_reserve_used_up = self._is_reserve_used_up
-        if (queue.leases_left(claim) > 0 and not is_reserve_used_up) or not queue.has_ready(claim):
+        if (
+            claims.leases_left(queue, claim) > 0 and not is_reserve_used_up
+        ) or not claims.has_ready(queue, claim):
             return None
         limit = format_size(queue.limit_bytes)
         if is_reserve_used_up:
@@ -560,9 +562,9 @@ class Budget:
         if isinstance(command, PushTasks):
             tasks = command.tasks
             if type(command) is commands.PushBeaconEvent:
-                tasks = self._queue.tasks_of_event(command, now)
+                tasks = pushes.tasks_of_event(self._queue, command, now)
             id_bytes = self._bytes_of_pushed_id(tasks) if adds_id else 0
-            growth_bytes = self._queue.growth_bytes(tasks, now)
+            growth_bytes = pushes.growth_bytes(self._queue, tasks, now)
             if growth_bytes and type(command) is commands.PushPeriod:
                 growth_bytes += footprint.PERIOD_BYTES * len(tasks)
             return id_bytes + growth_bytes

@@ -48,7 +48,7 @@ def test_a_key_in_use_gives_the_id_of_its_task(tmp_path, small_batches):
 
 
 def test_keys_whose_tasks_are_too_large_for_one_batch(tmp_path, monkeypatch):
-    monkeypatch.setattr("nefia.state.queue.tasks.MAX_NAMED_BYTES", 25_000)
+    monkeypatch.setattr("nefia.state.queue.pushes.MAX_NAMED_BYTES", 25_000)
     with queue_in(tmp_path) as (client, machine):
         for key in "abcde":
             client.push("x" * 10_000, key=key)

@@ -8,6 +8,9 @@ CLAIMS = "nefia/admin/actions/queue.py"
 GATE = "nefia/admin/worker_gate.py"
 WORKERS = "tests/admin/test_worker_gate.py"
 TASKS = "nefia/state/queue/tasks.py"
+EXPIRY = "nefia/state/queue/expiry.py"
+CLAIMING = "nefia/state/queue/claims.py"
+ATTEMPTS = "nefia/state/queue/attempts.py"
 FINISHED = "nefia/state/queue/finished.py"
 EVICTION = "tests/state/test_eviction.py"
 PROMISES = "tests/state/test_promises.py"
@@ -67,7 +70,7 @@ ROOM_MUTANTS = (
         PROMISES,
     ),
     _room("a failed command is evicted", FINISHED, " or has_failed(task):", ":", PROMISES),
-    _room("a key goes with its task", TASKS, "if expires_ms > now:", "if False:", PROMISES),
+    _room("a key goes with its task", EXPIRY, "if expires_ms > now:", "if False:", PROMISES),
     _room(
         "a failure returns when its later success is evicted",
         TASKS,
@@ -77,8 +80,8 @@ ROOM_MUTANTS = (
     ),
     _room(
         "an outcome goes with its task",
-        TASKS,
-        "self.successes.note_evicted(tasks, now)",
+        EXPIRY,
+        "queue.successes.note_evicted(tasks, now)",
         "pass",
         f"{EVICTION}::test_a_success_without_a_result_is_known_for_ten_minutes_after_its_eviction",
     ),
@@ -180,14 +183,14 @@ QUEUE_MUTANTS = (
     ),
     _ahead(
         "a return uses up an attempt",
-        TASKS,
-        "state=PENDING,\n                    attempt=task.attempt - 1,",
+        ATTEMPTS,
+        "state=PENDING,\n                attempt=task.attempt - 1,",
         "state=PENDING,",
         f"{STATE_TESTS}::test_reports_apply_before_the_claim_and_only_once",
     ),
     _ahead(
         "a task with one attempt",
-        TASKS,
+        CLAIMING,
         "if task.max_attempts == 1:",
         "if False:",
         f"{STATE_TESTS}::TestWhatIsClaimedAlone::test_a_task_with_one_attempt",
@@ -195,23 +198,23 @@ QUEUE_MUTANTS = (
     ),
     _ahead(
         "a task that has failed before",
-        TASKS,
-        "        if task.token:",
-        "        if False:",
+        CLAIMING,
+        "    if task.token:",
+        "    if False:",
         f"{STATE_TESTS}::TestWhatIsClaimedAlone"
         "::test_a_task_that_crashes_its_workers_takes_no_neighbour_with_it",
         simulated=True,
     ),
     _ahead(
         "behind a task that must be alone",
-        TASKS,
-        "            if is_alone:",
-        "            if False:",
+        CLAIMING,
+        "        if is_alone:",
+        "        if False:",
         f"{STATE_TESTS}::TestWhatIsClaimedAlone::test_a_task_with_one_attempt",
     ),
     _ahead(
         "the run of a schedule",
-        TASKS,
+        CLAIMING,
         "return has_period or is_scheduled(task)",
         "return False",
         f"{STATE_TESTS}::TestWhatIsClaimedAlone::test_the_run_of_a_schedule",
@@ -232,7 +235,7 @@ QUEUE_MUTANTS = (
     ),
     _ahead(
         "the queues take no turns",
-        TASKS,
+        CLAIMING,
         "command.rotation + taken",
         "command.rotation",
         f"{STATE_TESTS}::test_priorities_come_first_and_queues_take_turns",
@@ -274,7 +277,7 @@ QUEUE_MUTANTS = (
     ),
     _ahead(
         "a late result overwrites another worker's claim",
-        TASKS,
+        ATTEMPTS,
         'if refusal.code != "lease_lost":',
         "if False:",
         f"{STATE_TESTS}::TestALateResult::test_is_refused_once_another_worker_has_the_task",

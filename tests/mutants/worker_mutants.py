@@ -230,8 +230,8 @@ WORKER_MUTANTS = (
     ),
     _mutant(
         "the retention deletes undone work",
-        "nefia/state/queue/tasks.py",
-        "and self.keeping and self.dead.is_outstanding(task):",
+        "nefia/state/queue/expiry.py",
+        "and queue.keeping and queue.dead.is_outstanding(task):",
         "and False:",
         "tests/state/test_dead_tasks.py::test_no_schedule_loses_undone_work_or_keeps_other_tasks",
     ),

@@ -54,7 +54,7 @@ def test_entries_make_the_state_that_they_made_in_their_release(release):
 
 
 def test_later_bounds_in_bytes_do_not_apply_to_format_3_entries(monkeypatch):
-    monkeypatch.setattr("nefia.state.queue.tasks.MAX_GROWN_TASKS_BYTES", 0)
+    monkeypatch.setattr("nefia.state.queue.attempts.MAX_GROWN_TASKS_BYTES", 0)
     monkeypatch.setattr("nefia.state.sessions.MAX_SESSIONS_BYTES", 0)
     monkeypatch.setattr("nefia.state.deduplication.MAX_REQUESTS_BYTES", 0)
     assert data.check_stories(stories("e82f0cb"), codec.FORMAT3_BATCH_BYTE) == 36

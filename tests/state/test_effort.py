@@ -13,7 +13,7 @@ from nefia.state.commands import (
     RemoveTasks,
     SweepTasks,
 )
-from nefia.state.queue import tasks as queue
+from nefia.state.queue import attempts
 from nefia.state.records import SweepOutcome
 from tests.state.crafted import BEGIN, TASK, part
 from tests.state.state_driver import DAY_MS, Driver
@@ -45,7 +45,7 @@ def test_large_tasks_go_a_few_at_a_time() -> None:
 
 
 def test_results_and_errors_are_bounded_together(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(queue, "MAX_GROWN_TASKS_BYTES", len(LARGE))
+    monkeypatch.setattr(attempts, "MAX_GROWN_TASKS_BYTES", len(LARGE))
     driver = Driver()
     driver.do(PushTasks((NewTask(b"1"),) * 2))
     first, second = driver.claims(limit=2)

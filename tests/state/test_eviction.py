@@ -12,7 +12,7 @@ from nefia.cli.queue.result import CommandResult
 from nefia.state import commands as c
 from nefia.state import limits
 from nefia.state.memory_limit import WORKER_START_MS
-from nefia.state.queue.tasks import MAX_EVICTIONS
+from nefia.state.queue.expiry import MAX_EVICTIONS
 from nefia.state.records import DONE, PENDING, KvOutcome, Refusal, SessionOutcome, TasksOutcome
 from nefia.state.restore import steps
 from tests.state.dying import at_level, run

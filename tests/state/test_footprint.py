@@ -11,6 +11,7 @@ from nefia.base.feature_levels import LEVEL_OF_0_12, SAFE_DEFAULTS_LEVEL, TRIALS
 from nefia.state import codec
 from nefia.state import commands as c
 from nefia.state.machine import Machine
+from nefia.state.queue import expiry
 from nefia.state.records import ClientSettings, PeerSighting, Refusal
 from tests.state.dying import at_level
 from tests.state.filling import CLAIM, LARGE, limited, push, reloaded
@@ -138,7 +139,7 @@ def test_what_evicted_tasks_leave_counts_more_than_it_takes(level, keys, failure
             driver.now_ms += 1
             driver.do(c.AckTask(task.id, task.token, failed if n < failures else b"1"))
     for _ in range(3):
-        driver.machine._queue.evict(2**30, driver.now_ms + DAY_MS // 2)
+        expiry.evict(driver.machine._queue, 2**30, driver.now_ms + DAY_MS // 2)
     assert len(driver.machine.list_tasks()[0]) == 11 * failures
     taken_bytes = min(bytes_to_load(driver.machine) for _ in range(2))
     assert 1.5 * (taken_bytes - empty_bytes) <= driver.machine.budget.used_bytes

@@ -24,7 +24,7 @@ from nefia.state.commands import (
     UpdateSession,
 )
 from nefia.state.machine import CommandFailed, Machine
-from nefia.state.queue import tasks as queue
+from nefia.state.queue import expiry
 from nefia.state.queue.index import TaskIndex
 from nefia.state.records import (
     KINDS,
@@ -401,7 +401,7 @@ def test_a_refusal_becomes_the_error_of_its_code() -> None:
 
 def test_no_apply_does_more_than_its_share(monkeypatch: pytest.MonkeyPatch) -> None:
     """However much is overdue, one apply removes at most the bound of each kind."""
-    monkeypatch.setattr(queue, "MAX_EXPIRIES_PER_APPLY", 3)
+    monkeypatch.setattr(expiry, "MAX_EXPIRIES_PER_APPLY", 3)
     driver = Driver()
     for _ in range(10):
         driver.push()

@@ -27,8 +27,8 @@ from nefia.state.commands import (
     PushTasks,
     SetRetention,
 )
-from nefia.state.queue import tasks as queue
-from nefia.state.queue.tasks import backoff_ms
+from nefia.state.queue import expiry
+from nefia.state.queue.attempts import backoff_ms
 from nefia.state.records import Outcome, Refusal, SessionOutcome, Task, TasksOutcome, TaskState
 from tests.state.state_driver import DAY_MS, HOUR_MS, NEW_SESSION, Driver
 
@@ -395,6 +395,6 @@ def test_behaviour() -> None:
 
 @pytest.mark.release
 def test_behaviour_with_one_expiry_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (queue, deduplication, sessions):
+    for module in (expiry, deduplication, sessions):
         monkeypatch.setattr(module, "MAX_EXPIRIES_PER_APPLY", 1)
     run_state_machine_as_test(OneExpiryAtATime, settings=SETTINGS)

@@ -6,6 +6,7 @@ import pytest
 
 from nefia.base.feature_levels import LEVEL_OF_0_12, TRIALS_LEVEL
 from nefia.state import commands as c
+from nefia.state.queue import expiry
 from nefia.state.queue.packed_keys import PackedKey, PackedKeys
 from tests.state.dying import at_level, run
 from tests.state.filling import MIB, limited, push, reloaded
@@ -18,7 +19,7 @@ MINUTE_MS = 60_000
 def evict(driver):
     driver.wait(MINUTE_MS // 2)
     driver.do(c.AdvanceTime())
-    driver.machine._queue.evict(2**30, driver.now_ms)
+    expiry.evict(driver.machine._queue, 2**30, driver.now_ms)
     assert driver.machine.list_tasks() == ((), None)
 
 

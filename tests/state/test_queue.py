@@ -23,9 +23,9 @@ from nefia.state.commands import (
     SweepTasks,
 )
 from nefia.state.limits import MAX_ANSWER_BYTES
-from nefia.state.queue import tasks as queue
+from nefia.state.queue import expiry, pushes
+from nefia.state.queue.attempts import BACKOFF_MS, backoff_ms
 from nefia.state.queue.index import NumberSet
-from nefia.state.queue.tasks import BACKOFF_MS, backoff_ms
 from nefia.state.records import SweepOutcome, Task, TasksOutcome, TaskState, TimeOutcome
 from tests.state.state_driver import DAY_MS, Driver, finished_dead
 
@@ -389,7 +389,7 @@ def test_a_retried_task_is_not_removed_by_its_earlier_retention() -> None:
 
 
 def test_overdue_work_is_done_in_bounded_portions(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(queue, "MAX_EXPIRIES_PER_APPLY", 2)
+    monkeypatch.setattr(expiry, "MAX_EXPIRIES_PER_APPLY", 2)
     driver = Driver()
     for _ in range(5):
         driver.push()
@@ -406,7 +406,7 @@ def test_overdue_work_is_done_in_bounded_portions(monkeypatch: pytest.MonkeyPatc
 
 
 def test_delayed_tasks_get_ready_in_bounded_portions(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(queue, "MAX_EXPIRIES_PER_APPLY", 2)
+    monkeypatch.setattr(expiry, "MAX_EXPIRIES_PER_APPLY", 2)
     driver = Driver()
     for _ in range(5):
         driver.push(delay_ms=10)
@@ -419,7 +419,7 @@ def test_delayed_tasks_get_ready_in_bounded_portions(monkeypatch: pytest.MonkeyP
 def test_all_tasks_together_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     driver = Driver()
     size_bytes = driver.push(b'"' + b"x" * 1000 + b'"').size_bytes
-    monkeypatch.setattr(queue, "MAX_TASKS_BYTES", 2 * size_bytes)
+    monkeypatch.setattr(pushes, "MAX_TASKS_BYTES", 2 * size_bytes)
     two = PushTasks((NewTask(b'"' + b"x" * 1000 + b'"'),) * 2)
     assert driver.refused(two, "r") == "overloaded"
     driver.push()

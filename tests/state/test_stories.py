@@ -16,7 +16,7 @@ from nefia.state.codec import RECORDS
 from nefia.state.commands import Change
 from nefia.state.levels import trimmed
 from nefia.state.machine import Machine
-from nefia.state.queue import tasks as queue
+from nefia.state.queue import expiry
 from nefia.state.records import Counters, Outcome, Record, TaskState
 from nefia.state.watch_events import WatchEvent
 from tests import ROOT
@@ -78,7 +78,7 @@ class Seen:
 @pytest.mark.parametrize("expiries", [1, 1_000])
 def test_entries_may_be_cut_anywhere(expiries: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Consecutive pushes in one entry are inserted together, which must not change the result."""
-    for module in (queue, deduplication, sessions):
+    for module in (expiry, deduplication, sessions):
         monkeypatch.setattr(module, "MAX_EXPIRIES_PER_APPLY", expiries)
     for seed in SEEDS:
         monkeypatch.setattr(tables, "MAX_UNHASHED_RECORDS", 10**seed)

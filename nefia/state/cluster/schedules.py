@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from nefia.state.commands import BeginSchedule, CancelTask, EndSchedule, PushPeriod, PushRun
 from nefia.state.limits import MAX_COUNTED, MAX_SWEPT_TASKS
 from nefia.state.memory_limit import Budget
+from nefia.state.queue import manage, pushes
 from nefia.state.queue.facts import is_scheduled
 from nefia.state.queue.index import ANY
 from nefia.state.queue.tasks import Queue
@@ -110,7 +111,7 @@ class ScheduleTable(Table[str, Schedule]):
                 f"The service {name} has a schedule, so nefia pushes its runs. Remove the timer "
                 f"that makes this push. To run the job now, use nefia service run {name}.",
             )
-        return queue.push_period(command, now)
+        return pushes.push_period(queue, command, now)
 
 
 def as_restored(task: Task, now: int) -> Task:
@@ -121,7 +122,7 @@ def as_restored(task: Task, now: int) -> Task:
 
 
 def _push(queue: Queue, budget: Budget, push: PushPeriod, now: int) -> Outcome:
-    outcome = budget.refusal(push, False, now) or queue.push_period(push, now)
+    outcome = budget.refusal(push, False, now) or pushes.push_period(queue, push, now)
     queue.flush()
     return outcome
 
@@ -147,4 +148,4 @@ def _cancel_runs(queue: Queue, service: str, states: Iterable[TaskState], now: i
         numbers = [*islice(queue.index.numbers_after(0, service, state, ANY), MAX_SWEPT_TASKS)]
         for number in numbers:
             if is_scheduled(task := queue.table[number]):
-                queue.cancel(CancelTask(task.id), now)
+                manage.cancel(queue, CancelTask(task.id), now)

@@ -274,7 +274,7 @@ class ClaimInSlot(ClaimTasksV4, frozen=True, tag=54):
     """A claim whose answer is kept only until the next claim of its slot (`state.slots`).
 
     The worker runs the tasks one after the other, so all but the first are *claimed ahead*. Some
-    tasks are therefore only claimed alone (`Queue.is_claimed_alone`).
+    tasks are therefore only claimed alone (`queue.claims.is_claimed_alone`).
     """
 
     action = "claim_in_slot"

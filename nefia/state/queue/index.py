@@ -84,7 +84,7 @@ Group: TypeAlias = tuple[str, str, int, int, int]
 
 
 def stays_for_its_key(finished: Task) -> bool:
-    """Tell whether a task stays for a day at least. A shorter key of a done task is spent instead."""
+    """Tell whether a task stays for at least a day. A done task's shorter key is spent instead."""
     return finished.key != "" and not (
         finished.key_lifetime_ms and finished.state is TaskState.DONE
     )

@@ -84,7 +84,7 @@ class PackedKeys:
         self.store(SpentKeyBlock(queue, middle, upper))
 
     def store(self, block: SpentKeyBlock) -> None:
-        """Put a block in the place of the one with its range. One without keys only removes that."""
+        """Store a block in place of the one with its range. An empty block only removes that."""
         name = _name_of(block.queue, block.first)
         if former := self.table.records.get(name):
             self._count(former, -1)

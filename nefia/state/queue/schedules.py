@@ -22,7 +22,8 @@ from nefia.state.queue.index import (
     READY,
     Bucket,
 )
-from nefia.state.queue.tasks import REPLACED, Queue
+from nefia.state.queue.pushes import REPLACED
+from nefia.state.queue.tasks import Queue
 from nefia.state.records import Task
 
 MAX_READ_TASKS = 8

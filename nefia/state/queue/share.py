@@ -17,7 +17,9 @@ from collections import Counter
 
 from nefia.base.text import format_size
 from nefia.state import footprint, limits
-from nefia.state.queue.tasks import MAX_EVICTIONS, Queue
+from nefia.state.queue import expiry
+from nefia.state.queue.expiry import MAX_EVICTIONS
+from nefia.state.queue.tasks import Queue
 from nefia.state.records import NoRoomYet, Refusal
 
 SLACK_DIVISOR = 256
@@ -70,10 +72,10 @@ def make_room(queue: Queue, used_bytes: int, now: int) -> bool:
         return False
     wanted_bytes = excess_bytes + share_bytes(queue) // SLACK_DIVISOR
     if queue.spare_from_ms <= now:
-        queue.evict(wanted_bytes, now)
+        expiry.evict(queue, wanted_bytes, now)
     else:
         left_bytes = queue.failed.long_bytes - wanted_bytes
-        queue.cut_results(max(left_bytes, _long_results_bytes(queue)), now)
+        expiry.cut_results(queue, max(left_bytes, _long_results_bytes(queue)), now)
     return True
 
 
@@ -89,7 +91,7 @@ def make_room_for_push(queue: Queue, missing_bytes: int, now: int) -> bool:
     """
     can_help = 0 < missing_bytes <= queue.finished.successful_bytes and queue.spare_from_ms <= now
     if can_help:
-        queue.evict(missing_bytes, now)
+        expiry.evict(queue, missing_bytes, now)
     return can_help
 
 
