@@ -7,31 +7,36 @@ either field runs whenever the clock shows one of its times.
 
 from collections import deque
 from collections.abc import Iterator
-from datetime import UTC, datetime, timedelta
-from functools import cache
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta, tzinfo
 from itertools import takewhile
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from attrs import frozen
 from cronsim import CronSim, CronSimError
+from cronsim.cronsim import Field
 
 from nefia.base.text import InvalidValue
 
-MAX_CRON_CHARACTERS = 200
+MAX_CRON_CHARACTERS = 900
 MAX_ZONE_CHARACTERS = 50
 FIELDS = 5
 """cronsim takes a sixth field for seconds, but then skips and repeats runs at summer time."""
 NICKNAMES = {
     "@hourly": "0 * * * *",
     "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
     "@weekly": "0 0 * * 0",
     "@monthly": "0 0 1 * *",
     "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
 }
 SHIFT_SECONDS = 3 * 3600
 """More than summer time moves the clocks."""
 _OF_MACHINE = ("localtime", "posixrules")
 """These files lie among the zones, but mean another zone on each machine."""
+_PARSERS = (Field.MINUTE, Field.HOUR, Field.DAY, Field.MONTH, Field.DOW)
+_zones: dict[str, ZoneInfo] = {}
 
 
 def checked_cron(text: str) -> str:
@@ -42,6 +47,7 @@ def checked_cron(text: str) -> str:
     if len(cron.split()) != FIELDS:
         raise InvalidValue(f"it does not have {FIELDS} fields")
     try:
+        cron = _as_cron_reads_it(cron)
         next(CronSim(cron, datetime(2025, 1, 1)))
     except CronSimError as error:
         raise InvalidValue(f"it has a {str(error).lower()}") from None
@@ -50,15 +56,58 @@ def checked_cron(text: str) -> str:
     return cron
 
 
-@cache
+def _as_cron_reads_it(cron: str) -> str:
+    """Respell what cron accepts and cronsim does not. Any other expression stays as it is."""
+    minute, hour, day, month, weekday = map(
+        _with_rising_ranges, _PARSERS, cron.split(), strict=True
+    )
+    is_either_day = not (day.startswith("*") or weekday.startswith("*"))
+    if is_either_day and _is_valid(f"0 0 {day} * *") and not _is_valid(f"0 0 {day} {month} *"):
+        day = "*"  # There is no 31 February, so only the weekday is left.
+    return f"{minute} {hour} {day} {month} {weekday}"
+
+
+def _with_rising_ranges(parser: Field, field: str) -> str:
+    """A range may end on Sunday, as in cronie. Any other that falls is empty, in both crons."""
+    terms = []
+    for term in field.split(","):
+        span, slash, step = term.partition("/")
+        first, dash, last = span.upper().partition("-")
+        if not dash or parser.int(first) <= parser.int(last):
+            terms.append(term)
+        elif parser is Field.DOW and parser.int(last) == 0:
+            terms.append(f"{first}-7{slash}{step}")
+    if not terms:
+        raise InvalidValue(
+            f"cron would never run it: {field} goes backwards, and needs two ranges with a comma"
+        )
+    return ",".join(terms)
+
+
+def _is_valid(cron: str) -> bool:
+    try:
+        CronSim(cron, datetime(2025, 1, 1))
+    except CronSimError:
+        return False
+    return True
+
+
 def zone_named(name: str) -> ZoneInfo:
     """Raises InvalidValue. Only the first call reads a file, and the loader makes that one."""
     if len(name) > MAX_ZONE_CHARACTERS or name.rpartition("/")[2] in _OF_MACHINE:
         raise InvalidValue("it is not the name of a time zone")
     try:
-        return ZoneInfo(name)
+        if name not in _zones:
+            _zones[name] = ZoneInfo.no_cache(name)
+        return _zones[name]
     except ZoneInfoNotFoundError, ValueError, OSError:
         raise InvalidValue("the package tzdata has no such zone on this machine") from None
+
+
+def read_zone_again(name: str) -> None:
+    """Follow an update of tzdata. It blocks. A file that cannot be read leaves the old rules."""
+    with suppress(ZoneInfoNotFoundError, ValueError, OSError):
+        _zones[name] = ZoneInfo.no_cache(name)
 
 
 @frozen
@@ -120,5 +169,9 @@ class Timetable:
         return self._local(moment).isoformat()
 
     def _local(self, moment: int) -> datetime:
-        # The default must work on a machine without tzdata.
-        return datetime.fromtimestamp(moment, UTC if self.zone == "UTC" else zone_named(self.zone))
+        return datetime.fromtimestamp(moment, self.rules)
+
+    @property
+    def rules(self) -> tzinfo:
+        """The zone's present rules. The default must work on a machine without tzdata."""
+        return UTC if self.zone == "UTC" else zone_named(self.zone)

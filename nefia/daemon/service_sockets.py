@@ -19,14 +19,17 @@ from attrs import define, field
 
 from nefia.admin.socket_file import listening
 from nefia.api.sockets import SERVICE_SOCKET_NAME, SOCKET_NAME, WORKER_SOCKET_NAME
+from nefia.base.bell import BELL_NAME
 from nefia.base.errors import NefiaError, ServiceFailed
 from nefia.base.places import SYSTEM_CONFIG, SYSTEM_STATE_DIR
 from nefia.base.threads import in_thread
 from nefia.config.schema.grants import Grants, grants_of, has_written_grants
 from nefia.config.schema.service_base import ServiceBase
 from nefia.config.schema.top_level import Config
+from nefia.daemon import scheduled_jobs
 from nefia.daemon.worker_socket import DIRECTORY_MODE, make_directory
 from nefia.guard import OWN_SOCKET, OWN_WORKER_SOCKET, SOCKET, STATE_DIR
+from nefia.node.node import Node
 from nefia.services import systemd_units
 from nefia.services.interface import Sockets
 
@@ -46,7 +49,10 @@ class _Socket:
 
 
 class ServiceSockets(Sockets):
-    """`running` returns the names of the services that run here, or are starting or stopping."""
+    """`running` returns the names of the services that run here, or are starting or stopping.
+
+    Without a `node`, no scheduled job is woken for its runs.
+    """
 
     def __init__(
         self,
@@ -54,7 +60,9 @@ class ServiceSockets(Sockets):
         running: Callable[[], Collection[str]],
         serve: Serve,
         nursery: trio.Nursery,
+        node: Node | None = None,
     ) -> None:
+        self._node = node
         self._config = config
         self._running = running
         self._serve = serve
@@ -112,6 +120,8 @@ class ServiceSockets(Sockets):
             make_directory, path.parent.parent, ONLY_ROOT if is_mounted else DIRECTORY_MODE
         )
         await in_thread(make_directory, path.parent)
+        if service.cron:
+            await in_thread(scheduled_jobs.make_bell, path.with_name(BELL_NAME), owner)
         socket = self._open[service.name] = _Socket()
         try:
             async with listening(path, None, owner=owner, name="socket") as listener:
@@ -119,10 +129,22 @@ class ServiceSockets(Sockets):
                     await in_thread(path.chmod, OPEN_TO_ALL)
                 task_status.started()
                 with socket.scope:
-                    await self._serve(listener, service.name, grants)
+                    await self._serve_with_job(listener, service, grants, path)
         finally:
             del self._open[service.name]
             socket.closed.set()
+
+    async def _serve_with_job(
+        self, listener: trio.SocketListener, service: ServiceBase, grants: Grants, path: Path
+    ) -> None:
+        if service.cron is None or self._node is None:
+            await self._serve(listener, service.name, grants)
+            return
+        async with trio.open_nursery() as job:
+            bell = path.with_name(BELL_NAME)
+            job.start_soon(scheduled_jobs.ring_for_runs, self._node, service.name, bell)
+            job.start_soon(scheduled_jobs.follow_zone, service.cron.zone)
+            await self._serve(listener, service.name, grants)
 
 
 def socket_path(state_dir: Path, service: ServiceBase) -> Path:

@@ -6,6 +6,7 @@ which runs the tasks (`services.guarded.scheduled_command`).
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from datetime import tzinfo
 from functools import lru_cache
 from itertools import islice
 
@@ -62,11 +63,11 @@ def next_change(job: Job, known: Schedule | None, now: int) -> BeginSchedule | P
     since = known.since_s
     if since < known.run_s < now - ON_TIME_SECONDS:
         since = known.run_s  # The clocks were wrong for a while. This run needs no making up.
-    first = _next_time(timetable, since)
+    first = _next_time(timetable, timetable.rules, since)
     if first is None or first > now:
         return None
     due = timetable.newest(since, now) or first
-    following = _next_time(timetable, due) or now
+    following = _next_time(timetable, timetable.rules, due) or now
     return PushRun(
         job.service,
         known.timetable,
@@ -80,7 +81,8 @@ def next_change(job: Job, known: Schedule | None, now: int) -> BeginSchedule | P
 
 
 @lru_cache(maxsize=2 * MAX_SERVICES)
-def _next_time(timetable: Timetable, after: int) -> int | None:
+def _next_time(timetable: Timetable, rules: tzinfo, after: int) -> int | None:
+    """`rules` is part of the cache's key, since an update of tzdata replaces them."""
     return next(timetable.after(after), None)
 
 

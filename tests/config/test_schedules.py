@@ -1,6 +1,7 @@
 """The keys of a scheduled job."""
 
 import json
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given
@@ -10,6 +11,7 @@ from nefia.base.errors import InvalidConfiguration
 from nefia.base.text import InvalidValue
 from nefia.base.timetable import Timetable, checked_cron
 from nefia.config.loader import load as load_file
+from nefia.config.push.bare_operators import require_no_bare_operator
 from nefia.config.queue_worker import job_seconds
 from nefia.config.schema.grants import grants_of
 
@@ -97,3 +99,37 @@ def test_any_expression_is_refused_or_has_times(fields):
     except InvalidValue:
         return
     assert next(Timetable(cron, "Europe/Berlin").after(1_800_000_000)) > 1_800_000_000
+
+
+@pytest.mark.parametrize(
+    ("written", "read"),
+    [
+        ("@midnight", "0 0 * * *"),
+        ("@annually", "0 0 1 1 *"),
+        ("0 7 * * fri-sun", "0 7 * * FRI-7"),
+        ("0 7 * * 1,5-0", "0 7 * * 1,5-7"),
+        ("0 12,22-2 * * *", "0 12 * * *"),
+        ("0 0 31 2 mon", "0 0 * 2 mon"),
+        (" ".join([",".join(map(str, range(n))) for n in (60, 24)]) + " * * *", None),
+        ("27 03 L Jan-Mar Sun", None),
+    ],
+)
+def test_the_spellings_of_cron(written, read):
+    assert checked_cron(written) == (read or written)
+
+
+def test_a_range_that_would_never_run_is_refused():
+    with pytest.raises(InvalidValue, match="22-2"):
+        checked_cron("0 22-2 * * *")
+
+
+def test_a_push_refuses_a_new_bare_operator_and_gives_the_form_with_a_shell(load):
+    def config(*run):
+        return SimpleNamespace(services=load(JOB | {"run": run}))
+
+    copied = config("true", "a b", "&&", "echo", "done")
+    with pytest.raises(InvalidConfiguration) as refusal:
+        require_no_bare_operator(copied, running=config("true"))
+    assert refusal.value.hint == """write run: [sh, -c, "true 'a b' && echo done"]"""
+    require_no_bare_operator(copied, running=copied)
+    require_no_bare_operator(config("env", "ssh", "db", "dump", "||", "true"), running=copied)
