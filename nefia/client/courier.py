@@ -81,7 +81,9 @@ class Courier:
         wanted: api.QueueExchange,
         tasks: HeldTasks,
         is_stopping: Callable[[], bool],
+        waits_for_tasks: bool = True,
     ) -> None:
+        self._waits_for_tasks = waits_for_tasks
         self._client = client
         self._wanted = wanted
         self._tasks = tasks
@@ -168,7 +170,7 @@ class Courier:
         self._wait_for_tasks(1)  # Other workers may be waiting too, and should each get one.
 
     def _wait_for_tasks(self, limit: int) -> None:
-        wait = duration_of("wait", WAIT_SECONDS)
+        wait = duration_of("wait", WAIT_SECONDS if self._waits_for_tasks else 0)
         try:
             self._exchange([], replace(self._wanted, limit=limit, wait=wait))
         except _NO_EXCHANGE:

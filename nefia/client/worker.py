@@ -106,12 +106,14 @@ class Worker(BaseWorker):
     In the main thread of a service that is declared as a worker, it waits for 30 seconds only. It
     then ends the process, which nefia starts again.
 
-    While tasks are very short, a few milliseconds' worth are claimed and reported together. A crash
+    While tasks are very short, 20 ms' worth are claimed and reported together. A crash
     then repeats those. With `claim_ahead=False`, each task is reported before the next begins.
 
     With `in_order`, the tasks of one host run one at a time and in the order of their pushes, also
     among several workers. It needs a `queue`.
     """
+
+    _waits_for_tasks = True
 
     def __init__(
         self,
@@ -152,7 +154,9 @@ class Worker(BaseWorker):
         or its SystemExit while the worker is stopping, is raised again once the attempt has failed.
         """
         tasks = HeldTasks(self._lease_seconds, self._time_limit, self._most_tasks)
-        courier = Courier(self._client, self._claim(), tasks, lambda: self._stopping)
+        courier = Courier(
+            self._client, self._claim(), tasks, lambda: self._stopping, self._waits_for_tasks
+        )
         with (
             exits_deferred(self.stop, lambda: self._is_in_task),
             sigterm_deferred(self.stop),
@@ -161,6 +165,8 @@ class Worker(BaseWorker):
         ):
             while not self._stopping:
                 courier.claim()
+                if not (self._waits_for_tasks or tasks):
+                    return
                 while held := courier.begin():
                     self._attempt(held, courier, overrun)
 

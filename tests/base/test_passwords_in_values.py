@@ -3,7 +3,7 @@
 import pytest
 
 from nefia.base.mask import Mask
-from nefia.cli.queue.attempts import Secrets
+from nefia.cli.worker.attempts import Secrets
 
 FORMS = (
     "postgres://app:{}@db.example.com/shop",

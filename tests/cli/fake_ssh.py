@@ -42,6 +42,7 @@ def remote(tmp_path, monkeypatch, capfd):
     (tmp_path / "ssh").chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    monkeypatch.setenv("USER", "not-in-passwd")  # So SHELL stands for the login shell.
     monkeypatch.setenv("SHELL", "/bin/sh")
     monkeypatch.setattr(framework, "RETRY_SECONDS", 0.01)
     with FakeDaemon(tmp_path) as daemon:

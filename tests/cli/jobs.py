@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 import nefia
-from nefia.cli.queue.attempts import Secrets
-from nefia.cli.queue.task_command import TaskCommand
+from nefia.cli.worker.attempts import Secrets
+from nefia.cli.worker.task_command import TaskCommand
 from tests.cli.fake_daemon import TASK
 
 HELD = SimpleNamespace(held=True)

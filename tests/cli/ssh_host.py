@@ -15,11 +15,11 @@ from types import SimpleNamespace
 import pytest
 
 from nefia.api import queue as api
-from nefia.cli.queue import host_command, ssh_connections
-from nefia.cli.queue.attempts import Secrets
-from nefia.cli.queue.host_command import HostCommand
-from nefia.cli.queue.ssh_command import SshCommand
-from nefia.cli.queue.ssh_connections import Connections
+from nefia.cli.worker.attempts import Secrets
+from nefia.cli.worker.fleet import host_command, ssh_connections
+from nefia.cli.worker.fleet.host_command import HostCommand
+from nefia.cli.worker.fleet.ssh_command import SshCommand
+from nefia.cli.worker.fleet.ssh_connections import Connections
 from tests.cli.jobs import task
 from tests.waiting import until
 
@@ -49,8 +49,8 @@ class Host:
         self.directory = directory
         self.home = directory / "it's home"
         self.home.mkdir()
-        self.store = self.home / ".nefia-fleet"
         self.user = f"test-{os.urandom(6).hex()}"
+        self.store = Path(f"/var/tmp/nefia-fleet-{self.user}")
         self.work = api.DetachedWork("", None, is_cancelled=False)
         """None stands for a cluster below feature level 12."""
         self.after_detaching = lambda: None
@@ -59,7 +59,7 @@ class Host:
         monkeypatch.setenv("HOME", str(self.home))
         monkeypatch.setenv("USER", self.user)
         monkeypatch.setenv("SHELL", "/bin/sh")
-        monkeypatch.setattr(host_command, "_retried", self._answer)
+        monkeypatch.setattr(host_command, "ask", self._answer)
         monkeypatch.setattr(ssh_connections, "LOOK_SECONDS", 0.01)
         monkeypatch.setattr(ssh_connections, "SWEEP_SECONDS", 0.02)
         self._threads = stack.enter_context(ThreadPoolExecutor())
@@ -73,6 +73,8 @@ class Host:
 
     def _end(self):
         self.kill_all()
+        if self.store.is_symlink() or self.store.is_file():
+            self.store.unlink()
         for each in OTHER_STORES:
             shutil.rmtree(f"{each}/nefia-fleet-{self.user}", ignore_errors=True)
 
@@ -90,7 +92,7 @@ class Host:
         self._monkeypatch.setenv("SHELL", str(programs / "sh"))
 
     def keep_no_files(self):
-        self.store.touch()
+        (self.home / ".nefia-fleet").touch()
         self._monkeypatch.setenv("USER", "in/no/directory")
 
     def worker(self, ssh=SSH, **settings):

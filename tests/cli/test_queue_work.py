@@ -11,9 +11,9 @@ from types import SimpleNamespace
 import pytest
 
 import nefia
-from nefia.cli.queue import task_command
-from nefia.cli.queue.attempts import MAX_OUTPUT_BYTES, Secrets
-from nefia.cli.queue.pool import Pool
+from nefia.cli.worker import task_command
+from nefia.cli.worker.attempts import MAX_OUTPUT_BYTES, Secrets
+from nefia.cli.worker.pool import Pool
 from nefia.client.reports import AttemptFailed
 from nefia.config.schema.services import CommandConfig
 from nefia.guard.ipc import Start

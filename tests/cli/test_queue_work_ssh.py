@@ -12,9 +12,9 @@ from unittest.mock import Mock
 import pytest
 
 from nefia.api.task_facts import OUTCOME_UNKNOWN, Ending, ending_of_error, lease_expiry
-from nefia.cli.queue import host_command, host_shell, work
-from nefia.cli.queue.attempts import MAX_OUTPUT_BYTES
-from nefia.cli.queue.host_shell import Reply, ReplyReader
+from nefia.cli.worker.attempts import MAX_OUTPUT_BYTES
+from nefia.cli.worker.fleet import host_command, host_shell, work
+from nefia.cli.worker.fleet.host_shell import Reply, ReplyReader
 from nefia.client.reports import AttemptFailed, AttemptPostponed
 from tests.cli.fake_daemon import run as run_cli
 from tests.cli.jobs import AWKWARD, SHELLS
@@ -130,7 +130,7 @@ def test_retry_on_names_exit_codes_of_the_command(host):
 @pytest.mark.landing(first=1)
 def test_long_output_takes_bounded_room_and_its_end_is_the_result(any_host):
     size = 5_000_000
-    printed = f"head -c {size} /dev/zero; du -sk .nefia-fleet >used; echo end"
+    printed = f"head -c {size} /dev/zero; du -sk /var/tmp/nefia-fleet-$USER >used; echo end"
     result = any_host.run(printed)
     assert result["output"] == "\0" * (MAX_OUTPUT_BYTES - 4) + "end\n"
     assert result["omitted_bytes"] == size + 4 - MAX_OUTPUT_BYTES
@@ -423,7 +423,7 @@ def test_a_login_deletes_old_files_unless_their_command_runs(any_host):
 
 @pytest.mark.landing(first=1)
 @pytest.mark.parametrize("store", ["a file", "a link"])
-def test_another_directory_stands_in_for_the_home(any_host, store):
+def test_another_directory_stands_in_for_the_first(any_host, store):
     if store == "a file":
         any_host.store.touch()
     else:
@@ -448,7 +448,7 @@ def test_a_host_without_files_runs_commands_but_loses_them_with_the_connection(a
 
 @pytest.mark.landing(first=1)
 def test_a_command_that_deletes_its_files_keeps_its_exit_code(any_host):
-    assert any_host.run("rm -r .nefia-fleet; exit 3")["exit_code"] == 3
+    assert any_host.run("rm -r /var/tmp/nefia-fleet-$USER; exit 3")["exit_code"] == 3
 
 
 @pytest.mark.parametrize(
@@ -461,3 +461,16 @@ def test_only_a_written_time_limit_stops_a_command(monkeypatch, options, limit, 
     assert run_cli("queue", "work", "--queue=q", "--ssh", *options, "--", "true").exit_code == 0
     [(_, command, _)] = pools
     assert (command.time_limit, command.expected_seconds) == (limit, expected)
+
+
+def test_a_command_can_search_its_home(host):
+    assert host.run("timeout 20 grep -R nothing ~")["exit_code"] == 1
+
+
+def test_an_exported_shell_does_not_replace_the_login_shell(host, monkeypatch):
+    getent = host.directory / "bin" / "getent"
+    getent.parent.mkdir()
+    getent.write_text('#!/bin/sh\necho "$2:x:1:1::/:/bin/echo"\n')
+    getent.chmod(0o755)
+    monkeypatch.setenv("PATH", f"{getent.parent}:{os.environ['PATH']}")
+    assert host.run("words")["output"] == "-c words\n"

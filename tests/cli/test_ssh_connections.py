@@ -8,9 +8,9 @@ import tempfile
 
 import pytest
 
-from nefia.cli.queue import ssh_connections
-from nefia.cli.queue.ssh_command import Login, NoConnection, Route, SshCommand
-from nefia.cli.queue.ssh_connections import Connections
+from nefia.cli.worker.fleet import ssh_connections
+from nefia.cli.worker.fleet.ssh_command import Login, NoConnection, Route, SshCommand
+from nefia.cli.worker.fleet.ssh_connections import Connections
 from tests.waiting import until
 
 pytestmark = pytest.mark.skipif(not shutil.which("ssh"), reason="needs ssh")
@@ -98,7 +98,7 @@ def test_without_an_idle_time_no_connection_is_kept():
 
 KILLED_WORKER = """
 import os, signal
-from nefia.cli.queue.ssh_connections import Connections, Login, SshCommand
+from nefia.cli.worker.fleet.ssh_connections import Connections, Login, SshCommand
 connection = Connections(SshCommand(["true"]), 1).take(Login("a"), os.environ)
 os.kill(os.getpid(), signal.SIGKILL)
 """

@@ -7,8 +7,8 @@ import pytest
 import nefia
 from nefia.api.task_facts import Ending, lease_expiry
 from nefia.base.feature_levels import NEWEST_LEVEL
-from nefia.cli.queue.attempts import Secrets
-from nefia.cli.queue.task_command import TaskCommand
+from nefia.cli.worker.attempts import Secrets
+from nefia.cli.worker.task_command import TaskCommand
 from nefia.client import kept_connections
 from nefia.client.held_tasks import Lease
 from nefia.client.reports import AttemptFailed

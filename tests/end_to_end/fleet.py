@@ -37,6 +37,9 @@ class Fleet:
         self.host.run("mkdir", "/run/sshd")
         self.home = directory / "home"
         self.home.mkdir()
+        self.var_tmp = directory / "var-tmp"
+        self.var_tmp.mkdir()
+        self.host.run("mount", "--bind", str(self.var_tmp), "/var/tmp")
         self.config = directory / "fleet.conf"
         self.config.write_text(ssh_config.format(directory=directory))
         self.listen(22)

@@ -31,7 +31,7 @@ def kill_worker(fleet, task_id, number=signal.SIGKILL):
 def test_a_command_whose_connection_ends_has_its_result(fleet):
     result = fleet.result_of_one_run(*fleet.push(f"echo so far; {DROP}; sleep 1; echo end; exit 3"))
     assert result == {"exit_code": 3, "output": "so far\nend\n", "omitted_bytes": 0}
-    until(lambda: not [*fleet.home.glob(".nefia-fleet/*")], "the host's files are removed")
+    until(lambda: not [*fleet.var_tmp.glob("nefia-fleet-*/*")], "the host's files are removed")
 
 
 def test_the_time_limit_stops_a_command_on_its_host(fleet):
@@ -53,7 +53,7 @@ def test_a_command_outlasts_its_worker_even_with_one_attempt(fleet, number):
 
 
 def test_wait_says_that_the_outcome_is_unknown(fleet):
-    lost = f"rm -r ~/.nefia-fleet; {DROP}; sleep 5"
+    lost = f"rm -r /var/tmp/nefia-fleet-$USER; {DROP}; sleep 5"
     words = ("--queue=fleet", "--host=web-1", "--wait", json.dumps(lost))
     waited = fleet.daemon.cli("queue", "push", *words)
     assert waited.returncode == 1

@@ -109,7 +109,7 @@ def test_without_kept_connections_each_command_has_a_login(tmp_path):
         fleet = Fleet(tmp_path, stack, options=["--keep-connections=0"])
         assert output_of(fleet, CLIENT_PORT, "cold") != output_of(fleet, CLIENT_PORT, "cold")
         until(lambda: not logins(fleet, "cold"), "the connections have ended")
-        assert not [*fleet.home.glob(".nefia-fleet/*")]
+        assert not [*fleet.var_tmp.glob("nefia-fleet-*/*")]
 
 
 def test_a_cancellation_cuts_off_no_other_host(fleet):

@@ -46,6 +46,8 @@ class SshHost:
         self._directory = fleet.directory / self.name
         self.home = self._directory / "home"
         self.home.mkdir(parents=True)
+        self.var_tmp = self._directory / "var-tmp"
+        self.var_tmp.mkdir()
         programs = fleet.directory / shell
         path = programs if shell == "busybox" else f"{programs}:/usr/bin:/bin"
         (self._directory / "sshd_config").write_text(SSHD.format(key=fleet.key, path=path))
@@ -56,6 +58,7 @@ class SshHost:
         (self._directory / "boot_id").touch()
         host.shell(
             "mkdir /run/sshd",
+            f"mount --bind {self.var_tmp} /var/tmp",
             f"mount --bind {self._directory}/passwd /etc/passwd",
             f"mount --bind {self._directory}/boot_id /proc/sys/kernel/random/boot_id",
         )

@@ -11,7 +11,7 @@ _HARMFUL_NAME = re.compile(
 )
 OF_THE_KERNEL = ("nefia/guard/", "nefia/linux/")
 """These packages choose the processes and cgroups that another of their files kills."""
-HARMLESS = ("nefia/guard/state_machine.py", "nefia/cli/queue/task_command.py")
+HARMLESS = ("nefia/guard/state_machine.py", "nefia/cli/worker/task_command.py")
 """The first only returns effects, which its tests simulate. The second can only tell its own runner
 to end its own command."""
 

@@ -64,10 +64,10 @@ TARGETS = {
     # The command worker. Its runner and keeper in base/ are left out: a mutant of theirs could
     # send SIGKILL to any process group of the machine.
     "nefia/client/worker.py": "tests/client/",
-    "nefia/cli/queue/pool.py": "tests/cli/",
-    "nefia/cli/queue/host_command.py": "tests/cli/",
-    "nefia/cli/queue/result.py": "tests/cli/",
-    "nefia/cli/queue/task_command.py": "tests/cli/",
+    "nefia/cli/worker/pool.py": "tests/cli/",
+    "nefia/cli/worker/fleet/host_command.py": "tests/cli/",
+    "nefia/cli/worker/result.py": "tests/cli/",
+    "nefia/cli/worker/task_command.py": "tests/cli/",
     "nefia/cli/queue/work.py": "tests/cli/",
 }
 """The files that are mutated without `--since`, each with the directory of its nearest tests."""

@@ -3,8 +3,8 @@
 from tests.mutants.mistakes import Mutant
 
 WORKER = "nefia/client/worker.py"
-COMMAND = "nefia/cli/queue/task_command.py"
-HOST_COMMAND = "nefia/cli/queue/host_command.py"
+COMMAND = "nefia/cli/worker/task_command.py"
+HOST_COMMAND = "nefia/cli/worker/fleet/host_command.py"
 HOST_TESTS = "tests/cli/test_queue_work_ssh.py"
 RUNNER = "nefia/base/command_runner.py"
 ATTEMPT_TESTS = "tests/base/test_attempts.py"

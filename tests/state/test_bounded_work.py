@@ -5,7 +5,7 @@ import pytest
 from nefia.base.errors import InvalidArgument
 from nefia.state import commands as c
 from nefia.state.limits import MIN_STATE_LIMIT_BYTES
-from nefia.state.queue import dead, expiry, tasks
+from nefia.state.queue import dead, expiry
 from nefia.state.records import AccessPolicy, KvOutcome, PolicyBase, Request, Slot, TimeOutcome
 from nefia.state.tunnels import access
 from tests.state.dying import at_level, run
@@ -21,7 +21,7 @@ def test_kept_tasks_beyond_their_share_go_in_bounded_steps_that_are_due_at_once(
     machine = driver.machine
     assert machine.next_expiry_ms() is None
 
-    monkeypatch.setattr(tasks, "MAX_EXPIRIES_PER_APPLY", 1)
+    monkeypatch.setattr(expiry, "MAX_EXPIRIES_PER_APPLY", 1)
     driver.do(c.SetStateLimit(MIN_STATE_LIMIT_BYTES))
     assert machine.next_expiry_ms() == 0
     assert not expiry.expire(machine._queue, driver.now_ms)

@@ -8,7 +8,7 @@ import pytest
 from nefia.api.task_facts import DROPPED, OUTCOME_UNKNOWN
 from nefia.base.errors import NotFound
 from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL, TRIALS_LEVEL
-from nefia.cli.queue.result import CommandResult
+from nefia.cli.worker.result import CommandResult
 from nefia.state import commands as c
 from nefia.state import limits
 from nefia.state.memory_limit import WORKER_START_MS

@@ -15,7 +15,7 @@ from random import Random
 import pytest
 
 from nefia.api.task_facts import OUTCOME_UNKNOWN
-from nefia.cli.queue.attempts import MAX_OUTPUT_BYTES
+from nefia.cli.worker.attempts import MAX_OUTPUT_BYTES
 from tests.lab import faults
 from tests.lab.cluster import all_tasks
 from tests.lab.hosts import TOOLS, needs
@@ -111,7 +111,7 @@ class Trial:
         rebooting.boot()
 
     def lose_unsynced_files(self, host):
-        for run in host.home.glob(".nefia-fleet/*"):
+        for run in host.var_tmp.glob("nefia-fleet-*/*"):
             match self.random.choice(("none", "all", "the newest")):
                 case "all":
                     shutil.rmtree(run)

@@ -51,11 +51,11 @@ from nefia.cli.mcp.reports import (
     summary_of,
 )
 from nefia.cli.mcp.tools import DaemonGateway, TaskId
-from nefia.cli.queue.attempts import MAX_OUTPUT_BYTES
 from nefia.cli.queue.failures import has_started, retry_of
 from nefia.cli.queue.outcomes import PAUSE_SECONDS_PER_TASK
-from nefia.cli.queue.payload import Payload
 from nefia.cli.session.remote_line import directory_of, require_plain_name
+from nefia.cli.worker.attempts import MAX_OUTPUT_BYTES
+from nefia.cli.worker.fleet.payload import Payload
 from nefia.client.attempts import TRANSIENT, pauses
 
 MAX_HOSTS = 100

@@ -17,7 +17,7 @@ from nefia.api.task_facts import OUTCOME_UNKNOWN, Ending
 from nefia.base.errors import InvalidArgument
 from nefia.base.text import without_controls
 from nefia.cli.mcp.models import MAX_LISTED_CHARACTERS, Answer
-from nefia.cli.queue.result import CommandResult, may_have_succeeded
+from nefia.cli.worker.result import CommandResult, may_have_succeeded
 
 MAX_REPORTED_CHARACTERS = 12_000
 """The output in one report, which its hosts share."""

@@ -22,8 +22,8 @@ from nefia.base.text import listed
 from nefia.cli.framework import Setup
 from nefia.cli.output import json_line, note, show
 from nefia.cli.queue.periods import latest_end
-from nefia.cli.queue.result import has_failed, may_have_succeeded
 from nefia.cli.retries import through_failover
+from nefia.cli.worker.result import has_failed, may_have_succeeded
 from nefia.state.limits import MAX_PERIOD_MS
 
 MAX_SHOWN_PAYLOAD_CHARACTERS = 80

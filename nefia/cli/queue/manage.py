@@ -38,7 +38,7 @@ from nefia.cli.output import (
 )
 from nefia.cli.paging import LIMIT_RANGE, all_pages, show_list
 from nefia.cli.queue import failures
-from nefia.cli.queue.result import outcome_text
+from nefia.cli.worker.result import outcome_text
 from nefia.client.admin_client import DEFAULT_TIMEOUT_SECONDS, Answer
 from nefia.client.task_text import MAX_QUOTED_CHARACTERS
 

@@ -11,8 +11,8 @@ from nefia.base.errors import EXIT_FAILED, NefiaError, NotFound, OutcomeUnknown,
 from nefia.base.text import format_instant, listed
 from nefia.cli.framework import Setup
 from nefia.cli.output import is_data, json_line, line, note, show_data
-from nefia.cli.queue.result import CommandResult, has_failed, may_have_succeeded
 from nefia.cli.queue.unclaimed import UnclaimedTasks
+from nefia.cli.worker.result import CommandResult, has_failed, may_have_succeeded
 from nefia.client.admin_client import DEFAULT_TIMEOUT_SECONDS, Answer
 from nefia.client.attempts import TRANSIENT
 from nefia.client.calls import FIRST_POLL_SECONDS, MAX_POLL_SECONDS

@@ -1,11 +1,9 @@
-"""`nefia queue work`: its options. `pool` runs the workers.
-
-`task_command` runs a task on this machine, and `host_command` on a host.
-"""
+"""`nefia queue work`: its options. `cli.worker` does the work."""
 
 import os
 import shutil
 import socket
+import sys
 from contextlib import AbstractContextManager
 from typing import Any
 
@@ -18,12 +16,14 @@ from nefia.cli.framework import NefiaCommand, Setup, pass_setup
 from nefia.cli.options import duration, streaming
 from nefia.cli.output import note
 from nefia.guard import STOP_TIMEOUT, TERM
-lazy from nefia.cli.queue.attempts import Attempts, Secrets
-lazy from nefia.cli.queue.host_command import HostCommand, HostWorker
-lazy from nefia.cli.queue.pool import Pool
-lazy from nefia.cli.queue.ssh_command import SshCommand
-lazy from nefia.cli.queue.ssh_connections import Connections
-lazy from nefia.cli.queue.task_command import TaskCommand
+lazy from nefia.base.bell import after_ring
+lazy from nefia.cli.worker.attempts import Attempts, Secrets
+lazy from nefia.cli.worker.fleet.host_command import HostCommand
+lazy from nefia.cli.worker.fleet.ssh_command import SshCommand
+lazy from nefia.cli.worker.fleet.ssh_connections import Connections
+lazy from nefia.cli.worker.pool import Pool
+lazy from nefia.cli.worker.task_command import TaskCommand
+lazy from nefia.client.command_workers import DetachingWorker, DrainingWorker
 lazy from nefia.client.typed_client import Client
 lazy from nefia.client.worker import Worker
 
@@ -140,6 +140,7 @@ def _exit_codes(
     help="Exit within this time after SIGTERM. By default, 10s; in a service of nefia, its "
     "stop_timeout and one second.",
 )
+@click.option("--bell", hidden=True, help="While no task is ready, wait at this pipe as a shell.")
 @streaming
 @pass_setup
 def work(setup: Setup, /, command: tuple[str, ...], **options: Any) -> None:
@@ -176,7 +177,9 @@ def work(setup: Setup, /, command: tuple[str, ...], **options: Any) -> None:
     else:
         attempts = _on_this_machine(command, secrets, options)
         helpers = attempts.keepers
-    kind = HostWorker if options["is_ssh"] else Worker
+    kind: type[Worker] = DrainingWorker if options["bell"] else Worker
+    if options["is_ssh"]:
+        kind = DetachingWorker
     workers = [
         kind(
             client,
@@ -192,8 +195,14 @@ def work(setup: Setup, /, command: tuple[str, ...], **options: Any) -> None:
         )
         for _ in range(options["concurrency"])
     ]
+    pool = Pool(workers, attempts, options["stop_timeout"])
     with helpers:
-        Pool(workers, attempts, options["stop_timeout"]).run(client.socket)
+        pool.run(client.socket)
+    # The signals have their default actions again, so a later one ends this process or the shell.
+    if options["bell"] and not pool.was_signalled:
+        sys.stdout.flush()
+        waiting = after_ring(options["bell"], sys.orig_argv)
+        os.execv(waiting[0], waiting)
 
 
 def _on_this_machine(

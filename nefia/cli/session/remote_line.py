@@ -27,6 +27,11 @@ _NEEDS_ESCAPE = re.compile(rb"[^ -~]|['\\!%]")
 _UNSAFE_NAME = re.compile(r"""^-|[\s'"`$;&<>|(){}*?!#]|\\$""")
 """ssh before 9.6 copies such names unquoted into a ProxyCommand, which runs on this machine."""
 
+_LOGIN_SHELL = (
+    '"$({ getent passwd "$USER" || grep "^$USER:" /etc/passwd; } 2>/dev/null '
+    '| cut -d: -f7 | grep . || echo "${SHELL:-sh}")"'
+)
+"""A start-up file may export any SHELL, so that counts only for a user who is not listed."""
 _DECODE = '_N=$(printf "$1"); export _N; exec sh -c "$2"'
 _EVALUATE = 'eval "$_N"'
 _RETURN = 'cd "$NEFIA_CWD" || exit 255; '
@@ -88,7 +93,7 @@ def _script(session: Session, words: Sequence[str], marker: str) -> str:
         marker=word(marker),
         enter=f"cd {word(directory)}" if directory else "true",
         no_directory=word(NO_DIRECTORY.decode()),
-        shell=word(session.shell) if session.shell else '"${SHELL:-sh}"',
+        shell=word(session.shell) if session.shell else _LOGIN_SHELL,
         in_posix_shell=word(in_posix_shell),
         in_fish=word(f"set -e _N; {_RETURN}{_IN_FISH}{command}"),
         command=word(command),

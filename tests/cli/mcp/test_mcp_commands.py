@@ -20,7 +20,7 @@ from nefia.cli.mcp import commands, tools
 from nefia.cli.mcp.models import NOTICE
 from nefia.cli.mcp.reports import NEVER_BEGUN
 from nefia.cli.mcp.server import build
-from nefia.cli.queue.attempts import MAX_OUTPUT_BYTES
+from nefia.cli.worker.attempts import MAX_OUTPUT_BYTES
 from tests.cli.mcp.stdio_agent import done
 from tests.cli.mcp.tools import OF_COMMANDS
 from tests.lab.cluster import new_cluster

@@ -23,10 +23,10 @@ from pathlib import Path
 from typing import IO, Self
 
 from nefia.base.open_files import raise_limit
-from nefia.cli.queue import host_shell
-from nefia.cli.queue.host_shell import Reply, ReplyReader
-from nefia.cli.queue.ssh_command import Login, NoConnection, SshCommand
 from nefia.cli.session.ssh import READ_BYTES, new_marker
+from nefia.cli.worker.fleet import host_shell
+from nefia.cli.worker.fleet.host_shell import Reply, ReplyReader
+from nefia.cli.worker.fleet.ssh_command import Login, NoConnection, SshCommand
 from nefia.linux.syscalls import GroupDeathSignal
 
 MAX_IDLE = 128

@@ -19,7 +19,7 @@ from nefia.base.errors import InvalidArgument
 from nefia.base.mask import PATH_VARIABLES, SECRET_NAME, Mask, passwords_in
 from nefia.base.system import signal_name
 from nefia.cli.output import is_data, json_line, write_data
-from nefia.cli.queue.result import CommandResult
+from nefia.cli.worker.result import CommandResult
 from nefia.client.held_tasks import Lease
 from nefia.client.reports import AttemptFailed, ShortenableResult
 from nefia.guard.commands import environment_for

@@ -8,6 +8,10 @@
 exec 3>&1 >/dev/null 2>&1
 read -r _boot </proc/sys/kernel/random/boot_id || _boot=$(sysctl -n kern.boottime)
 _user=${USER:-$(id -u)}
+# A start-up file may export any SHELL, so that counts only for a user who is not listed.
+_login_shell=$(getent passwd "$_user" || grep "^$_user:" /etc/passwd)
+_login_shell=${_login_shell##*:}
+[ -x "$_login_shell" ] || _login_shell=${SHELL:-sh}
 
 _say() {
     printf '%s%s\n' "$_marker" "$*" >&3
@@ -19,9 +23,10 @@ _greet() {
 }
 
 # Calls a function with each $_store, until it succeeds. Logind deletes /run/user at a logout, so
-# that is no store. /dev/shm is for a host whose only disk is full.
+# that is no store. /dev/shm is for a host whose only disk is full. The home does not come first,
+# since `grep -R ~` would wait for ever on a run's named pipe.
 _in_stores() {
-    for _store in "$HOME/.nefia-fleet" "/var/tmp/nefia-fleet-$_user" "/tmp/nefia-fleet-$_user" \
+    for _store in "/var/tmp/nefia-fleet-$_user" "$HOME/.nefia-fleet" "/tmp/nefia-fleet-$_user" \
         "/dev/shm/nefia-fleet-$_user"; do
         "$@" && return
     done
@@ -122,7 +127,7 @@ _become_command() {
     [ -z "$_run" ] || { true >"$_run/pid.$_pid"; } 2>/dev/null
     [ -z "$2" ] || cd "$2" || exit 125
     [ -z "$3" ] || (exec >/dev/null 2>&1; _limit_time "$3" &)
-    _shell=${1:-${SHELL:-sh}}
+    _shell=${1:-$_login_shell}
     _command=$4
     shift 4
     export "$@"

@@ -9,6 +9,7 @@ process group is empty, so it includes work in the background.
 import json
 import logging
 import math
+import os
 import sys
 import threading
 import time
@@ -24,14 +25,14 @@ from nefia.base.command_runner import CommandRunner
 from nefia.base.procfs import Process
 from nefia.base.resident_keepers import ResidentKeepers
 from nefia.base.text import format_duration, printable
-from nefia.cli.queue.attempts import (
+from nefia.cli.worker.attempts import (
     MAX_OUTPUT_BYTES,
     TIME_LIMIT_GRACE_SECONDS,
     Attempts,
-    environment_of,
     first_names,
+    variables_of,
 )
-from nefia.cli.queue.result import CommandResult
+from nefia.cli.worker.result import CommandResult
 from nefia.client.held_tasks import CERTAIN_SHARE, Lease
 from nefia.guard.processes import EXIT_NOT_RUN
 from nefia.linux.syscalls import GroupDeathSignal
@@ -71,6 +72,8 @@ class TaskCommand(Attempts):
     prints_output: bool = False
     keepers: ResidentKeepers = field(default_factory=ResidentKeepers)
     lease_seconds: float
+    _environment: dict[str, str] = field(default_factory=lambda: dict(os.environ))
+    """Reading `os.environ` for each command would take a tenth of a short one's time."""
     _turns: WeakValueDictionary[str, threading.Lock] = field(default_factory=WeakValueDictionary)
     """By task ID, the lock of the attempt that runs."""
     _choosing: threading.Lock = field(default_factory=threading.Lock)
@@ -93,7 +96,7 @@ class TaskCommand(Attempts):
     def _attempt(self, task: Task, lease: Lease) -> object:
         runner = CommandRunner(
             self.argv,
-            environment_of(task),
+            self._environment | variables_of(task),
             text=self._input(task),
             max_output_bytes=MAX_OUTPUT_BYTES,
             on_output=_print if self.prints_output else None,

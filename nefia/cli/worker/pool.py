@@ -16,8 +16,8 @@ from pathlib import Path
 
 from nefia.base.errors import NoDaemon
 from nefia.cli.output import note
-from nefia.cli.queue.attempts import Attempts
-from nefia.cli.queue.task_command import LOOK_SECONDS
+from nefia.cli.worker.attempts import Attempts
+from nefia.cli.worker.task_command import LOOK_SECONDS
 from nefia.client.admin_client import connect
 from nefia.client.worker import Worker
 from nefia.config.queue_worker import RETURN_SECONDS
@@ -38,7 +38,7 @@ class Pool:
         ]
 
     def run(self, socket: Path) -> None:
-        """Work until a signal comes. Raises a worker's permanent error, after an orderly stop."""
+        """Work until a signal comes, or all workers return. Raises a worker's permanent error."""
         _warn_unless_listening(socket)
         with self._handling_signals(), _showing_warnings():
             for thread in self._threads:
@@ -50,6 +50,10 @@ class Pool:
                     break
         if self._errors:
             raise self._errors[0]
+
+    @property
+    def was_signalled(self) -> bool:
+        return self._signals > 0
 
     def _work(self, worker: Worker) -> None:
         try:

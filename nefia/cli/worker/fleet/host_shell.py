@@ -31,8 +31,8 @@ from functools import cache
 from hashlib import blake2b
 from importlib.resources import files
 
-from nefia.cli.queue.attempts import MAX_OUTPUT_BYTES, TIME_LIMIT_GRACE_SECONDS
-from nefia.cli.queue.payload import Payload
+from nefia.cli.worker.attempts import MAX_OUTPUT_BYTES, TIME_LIMIT_GRACE_SECONDS
+from nefia.cli.worker.fleet.payload import Payload
 
 KEPT_DAYS = 7
 """How long a host keeps the files of a run that no worker has released."""

@@ -26,21 +26,20 @@ from nefia.api.queue import Task
 from nefia.api.task_facts import NOT_BEGUN, Ending
 from nefia.base.errors import InvalidArgument, NefiaError
 from nefia.base.text import format_duration
-from nefia.cli.queue import host_shell
-from nefia.cli.queue.attempts import Attempts, environment_of, variables_of
-from nefia.cli.queue.host_shell import Handle, Reply
-from nefia.cli.queue.payload import Payload
-from nefia.cli.queue.result import CommandResult
-from nefia.cli.queue.ssh_command import Login, NoConnection
-from nefia.cli.queue.ssh_connections import Connection, Connections
 from nefia.cli.session.ssh import EXIT_SSH_FAILED
+from nefia.cli.worker.attempts import Attempts, environment_of, variables_of
+from nefia.cli.worker.fleet import host_shell
+from nefia.cli.worker.fleet.host_shell import Handle, Reply
+from nefia.cli.worker.fleet.payload import Payload
+from nefia.cli.worker.fleet.ssh_command import Login, NoConnection
+from nefia.cli.worker.fleet.ssh_connections import Connection, Connections
+from nefia.cli.worker.result import CommandResult
 from nefia.client.admin_client import Abandoned, abandoned_when
-from nefia.client.blocking import blocking
 from nefia.client.calls import duration_of
+from nefia.client.command_workers import ask
 from nefia.client.held_tasks import Lease, is_outcome_stored
 from nefia.client.reports import AttemptFailed, AttemptPostponed
 from nefia.client.typed_client import Client
-from nefia.client.worker import Worker
 from nefia.guard.processes import EXIT_NOT_RUN
 
 GREETING_SECONDS = 120.0
@@ -62,15 +61,7 @@ _KILLED = (
 )
 _OUTPUT_LOST = "Some output may be missing, since the host has rebooted or could not keep it."
 
-_retried = blocking(Client._retried)
 _log = logging.getLogger("nefia.worker")
-
-
-class HostWorker(Worker):
-    """A worker whose tasks are taken over by the next one if it vanishes."""
-
-    def _claim(self) -> api.QueueExchange:
-        return replace(super()._claim(), detaches=True)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -244,8 +235,7 @@ class _Attempt:
 
     def _ask[R](self, request: Request[R]) -> R:
         with abandoned_when(lambda: bool(self._interruption())):
-            answer: R = _retried(self._command.client, request)
-        return answer
+            return ask(self._command.client, request)
 
     def _store(self, handle: Handle) -> None:
         expected = duration_of("expected", self._command.expected_seconds)
