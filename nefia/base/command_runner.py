@@ -34,6 +34,8 @@ SETTLE_SECONDS = 0.1
 """How long after a command's exit a process that it has just started gets to leave its group."""
 GROUP_SECONDS = 0.02
 """The pause between two looks at a process group that has outlived its command."""
+CLOSING_SECONDS = 0.002
+"""A keeper without descendants says so within this time, which spares the search for them."""
 _NO_STOP_SIGNALS = {signal.SIGCHLD, signal.SIGCONT}
 
 
@@ -128,7 +130,8 @@ class CommandRunner:
                 code = self._communicate(reports, stdin, stdout)
                 if self._awaits_group and not is_repeated(code):
                     stdin.close()
-                    self._await_group(stdout)
+                    if not ended.wait(CLOSING_SECONDS):
+                        self._await_group(stdout)
                 with self._lock:
                     self.has_exited = True
                 self.was_signalled = bool(procfs.pending_signals(keeper_pid) - _NO_STOP_SIGNALS)

@@ -15,11 +15,13 @@ from nefia.api.values import MAX_CLAIM_TASKS
 from nefia.base.errors import Conflict, LeaseLost, NefiaError, NotFound
 from nefia.client.admin_client import ABANDON_SECONDS
 from nefia.client.courier import Courier
-from nefia.client.held_tasks import EXTEND_SHARE, REPORT_SECONDS, Held, HeldTasks, Phase, boot_time
+from nefia.client.held_tasks import EXTEND_SHARE, Held, HeldTasks, Phase, boot_time
 from nefia.client.kept_connections import MAX_IDLE
 from nefia.client.reports import Outcome
 from nefia.client.typed_client import Client
 
+REPORT_SECONDS = 0.005
+"""How long a result waits for others, while no claim is expected."""
 RIDE_SECONDS = 0.25
 """How long a result waits for a claim that is expected to take it along."""
 

@@ -3,7 +3,7 @@
 A commit takes about a millisecond, and an empty task a hundredth of that. So a worker whose last
 tasks were very short claims several at once, and reports them together with its next claim. All but
 the first are *claimed ahead*. Suppose that the third of 20 takes a minute. The two results before
-it are then sent after 5 ms, and the 17 tasks behind it are returned after 30 ms.
+it are then sent after 25 ms, and the 17 tasks behind it are returned after 30 ms.
 
 | phase    | when `due` has come                                            |
 |----------|----------------------------------------------------------------|
@@ -27,12 +27,12 @@ from nefia.base.errors import LeaseLost, NefiaError, Overloaded
 from nefia.base.text import format_duration
 from nefia.client.reports import SHORTEN_AFTER_SECONDS, AttemptFailed, Outcome
 
-AHEAD_SECONDS = 0.004
+AHEAD_SECONDS = 0.02
 """How much work a claim takes, by the durations of the last claim's tasks."""
 MAX_TASKS = 64
 """The most tasks of one claim."""
-REPORT_SECONDS = 0.005
-"""How long a result waits for those of the next tasks."""
+REPORT_SECONDS = 0.025
+"""How long a result waits for those of the next tasks. A crash repeats that much work."""
 RETURN_SECONDS = 0.03
 """How long a task that was claimed ahead waits for its turn. The rest of 100 ms is for the commit,
 and for the interpreter's lock, which a busy task lets go only every 5 ms."""

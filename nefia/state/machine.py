@@ -472,12 +472,12 @@ class Machine:
         too.
         """
         self.skip(index)
+        self.budget.forget_size()
         self._queue.last_token = max(self._queue.last_token, first_of_epoch(term))
         if configuration.features >= DeadTaskKeeping.stored.level:
             transitions.begin_keeping(self._queue)
         if configuration.features >= TRIALS_LEVEL:
             transitions.begin_evicting(self._queue)
-            self.budget.spare_bytes = 0
             lost_defaults.end(self.tunnels)
         if configuration.features >= LEVEL_OF_0_12:
             transitions.begin_level_13(self._queue)

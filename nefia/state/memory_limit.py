@@ -183,6 +183,7 @@ class Budget:
         """True if the last push for which the state was measured was refused."""
         self._is_share_used_up = False
         """`share.is_used_up` at the start of the entry. It holds for all of the entry's pushes."""
+        self._measured_excess_bytes: int | None = None
         self._sessions = sessions
         self._queue = queue
         self._requests = requests
@@ -262,6 +263,7 @@ class Budget:
 
     def end_entry(self) -> None:
         """Lower the reserves as an oversized state shrinks towards its limit."""
+        self._measured_excess_bytes = None
         limit = self.limit
         if limit and limit.excess_bytes and self._excess_bytes(limit) < limit.excess_bytes:
             self.rebase_reserves()
@@ -273,16 +275,30 @@ class Budget:
 
     def make_room(self, now: int) -> None:
         """Begin an entry of feature level 12 or later, whose first change has the time `now`."""
-        if share.make_room(self._queue, self.used_bytes, now):
+        excess_bytes = self._evictable_bytes
+        self._measured_excess_bytes = None
+        if share.make_room(self._queue, excess_bytes, now):
             self.spare_bytes = 0  # What one evicted task leaves behind can be more than the task.
-        self._is_share_used_up = share.is_used_up(self._queue, now)
+        self._is_share_used_up = excess_bytes > 0 and share.is_used_up(self._queue, now)
+
+    def forget_size(self) -> None:
+        """Call this when the state has changed outside of `make_room` and `end_entry`."""
+        self.spare_bytes = 0
+        self._measured_excess_bytes = None
+
+    @property
+    def _evictable_bytes(self) -> int:
+        """`share.excess_of` between two entries, where several callers ask for it."""
+        if self._measured_excess_bytes is None:
+            self._measured_excess_bytes = share.excess_of(self._queue, self._flushed_bytes)
+        return self._measured_excess_bytes
 
     @property
     def next_eviction_ms(self) -> int | None:
-        return share.next_eviction_ms(self._queue, self._flushed_bytes)
+        return share.next_eviction_ms(self._queue, self._evictable_bytes)
 
     def has_backlog(self, now: int) -> bool:
-        return share.has_backlog(self._queue, self._flushed_bytes, now)
+        return share.has_backlog(self._queue, self._evictable_bytes, now)
 
     # Admission.
 

@@ -12,8 +12,9 @@ from unittest.mock import Mock
 import pytest
 
 from nefia.api.task_facts import OUTCOME_UNKNOWN, Ending, ending_of_error, lease_expiry
+from nefia.cli.queue import work
 from nefia.cli.worker.attempts import MAX_OUTPUT_BYTES
-from nefia.cli.worker.fleet import host_command, host_shell, work
+from nefia.cli.worker.fleet import host_command, host_shell
 from nefia.cli.worker.fleet.host_shell import Reply, ReplyReader
 from nefia.client.reports import AttemptFailed, AttemptPostponed
 from tests.cli.fake_daemon import run as run_cli

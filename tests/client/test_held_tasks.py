@@ -26,8 +26,8 @@ def sent(tasks, now):
     return [(held.task.id, held.outcome.report.outcome) for held in finished]
 
 
-@pytest.mark.parametrize(("seconds", "limit"), [(0, MAX_TASKS), (0.0009, 4), (0.01, 1)])
-def test_a_claim_takes_a_few_milliseconds_of_work(seconds, limit):
+@pytest.mark.parametrize(("seconds", "limit"), [(0, MAX_TASKS), (0.0045, 4), (0.05, 1)])
+def test_a_claim_takes_20_milliseconds_of_work(seconds, limit):
     tasks = holding(20)
     limits = []
     for _ in range(20):
@@ -60,8 +60,8 @@ def test_a_slow_task_holds_up_neither_a_result_nor_another_task():
     run(tasks, 0, 0)
     tasks.begin(0)
     assert sent(tasks, 0.001) == []
-    assert tasks.next_due <= 0.005
-    assert sent(tasks, 0.005) == [("1", "done")]
+    assert tasks.next_due <= 0.025
+    assert sent(tasks, 0.025) == [("1", "done")]
     assert tasks.next_due <= 0.05
     assert sent(tasks, 0.05) == [("3", "returned"), ("4", "returned")]
     assert tasks.next_due == 10, "only the running task's extension is left"

@@ -48,7 +48,7 @@ def _beyond_share_bytes(queue: Queue) -> int:
     return max(queue.finished_bytes - share_bytes(queue), too_many * footprint.DONE_BYTES)
 
 
-def _excess_bytes(queue: Queue, used_bytes: int) -> int:
+def excess_of(queue: Queue, used_bytes: int) -> int:
     """Return how much an eviction should free. `used_bytes` is the size of the whole state."""
     return max(_beyond_share_bytes(queue), used_bytes - queue.limit_bytes * 3 // 4)
 
@@ -65,9 +65,8 @@ def _room_from_ms(queue: Queue) -> float:
     return min(queue.spare_from_ms, _cut_from_ms(queue))
 
 
-def make_room(queue: Queue, used_bytes: int, now: int) -> bool:
+def make_room(queue: Queue, excess_bytes: int, now: int) -> bool:
     """Evict tasks and cut results if the state is short of room, and tell whether it has."""
-    excess_bytes = _excess_bytes(queue, used_bytes)
     if excess_bytes <= 0 or _room_from_ms(queue) > now:
         return False
     wanted_bytes = excess_bytes + share_bytes(queue) // SLACK_DIVISOR
@@ -95,16 +94,16 @@ def make_room_for_push(queue: Queue, missing_bytes: int, now: int) -> bool:
     return can_help
 
 
-def next_eviction_ms(queue: Queue, used_bytes: int) -> int | None:
+def next_eviction_ms(queue: Queue, excess_bytes: int) -> int | None:
     """Return the time from which `make_room` has work to do, if it will have any."""
-    if _excess_bytes(queue, used_bytes) <= 0 or not will_have_room(queue):
+    if excess_bytes <= 0 or not will_have_room(queue):
         return None
     return int(_room_from_ms(queue))
 
 
-def has_backlog(queue: Queue, used_bytes: int, now: int) -> bool:
+def has_backlog(queue: Queue, excess_bytes: int, now: int) -> bool:
     """Tell whether there may be more to evict than one entry can."""
-    is_much = _excess_bytes(queue, used_bytes) > MAX_EVICTIONS * footprint.DONE_BYTES
+    is_much = excess_bytes > MAX_EVICTIONS * footprint.DONE_BYTES
     return is_much and queue.spare_from_ms <= now and queue.finished.has_spare(MAX_EVICTIONS, now)
 
 
