@@ -1,11 +1,42 @@
 """The actions of `nefia config`. Those of a push need a signature that only it can make."""
 
+from collections.abc import Sequence
+from enum import Enum
 from typing import Annotated
 
 from msgspec import Meta, Struct
 
 from nefia.api.action import Local, Params, Read, ReadResult
 from nefia.api.values import Name
+from nefia.base.text import listed
+
+
+class Stays(Enum):
+    """Why a failed version stays in force. Each value is a clause that follows "since"."""
+
+    NONE_HAS_PASSED = "no earlier push has passed its trial"
+    NOTHING_TO_UNDO = "it has the files of version {version}, the last good one"
+    IS_WAY_BACK = "it is itself the way back from version {version}"
+    NO_REVERT = "version {version} was pushed with --no-revert"
+    BEFORE_START = (
+        "before_start of {names} has begun with version {version}, and may have changed a "
+        "database; put a migration into migrate instead"
+    )
+    UNDOES_PASSED = "going back to version {version} would undo a change of {names} that has passed"
+    VARIABLE_REMOVED = (
+        "it has removed a variable of {names}, whose value in version {version} may be a leaked "
+        "secret"
+    )
+    ONLY_VARIABLES = (
+        "it differs from version {version} only in the values of variables, and an old value may "
+        "be a leaked secret"
+    )
+    SECRET_CHANGED = "going back to version {version} would bring back an old secret, in {names}"
+    REFUSED = "a rollback to version {version} would be refused: {refusal}"
+    UNSIGNED = "its push has named no version to go back to"
+
+    def clause(self, version: int = 0, names: Sequence[str] = (), refusal: str = "") -> str:
+        return self.value.format(version=version, names=listed(names), refusal=refusal)
 
 
 class PushChecked(Struct):
@@ -20,6 +51,14 @@ class PushChecked(Struct):
     unequal_files: list[str] = []
     """The files that a service runs, that differ between the servers, and that the push does not
     copy."""
+    back_to: int = 0
+    """The version to which the cluster would go back if this one fails, or 0."""
+    stays_because: str = ""
+    """Why it would not go back to that version, as far as the trials so far say."""
+    is_during_trial: bool = False
+    """True if the version in force awaits its verdict, which may change the last two fields."""
+    undoes: list[str] = []
+    """For a rollback, the services whose present files have passed, and that it would change."""
 
 
 class Pushed(Struct):
@@ -33,8 +72,8 @@ class Pushed(Struct):
     """Only the command sets it, if it has made no version because nothing differed."""
     services: list[str] = []
     """The services that the version adds, changes or removes."""
-    is_tried: bool = False
-    """True if the leader puts the version on trial, which needs feature level 12."""
+    is_tried: bool = True
+    """Always true: the leader puts each version on trial."""
 
 
 class SignedFiles(Params):
@@ -93,11 +132,24 @@ class VersionTrial(Struct):
     """If the cluster has gone back, the good version whose files the next version has."""
     stopped: list[str] = []
     """The changed services on which it was not tried, since an operator has stopped them."""
+    still_failed: dict[str, int] = {}
+    """The services that have failed with an earlier version and have not passed since, each with
+    that version. They do not count for this one."""
+    paused_because: str = ""
+    """While it is on trial, why its time does not count: no version could run now."""
+    kept_variables: list[str] = []
+    """If the cluster has gone back, the services that have kept this version's variables."""
+    restored_private_files: list[str] = []
+    """If the cluster has gone back, the first of the restored files that not everybody may read.
+    A secret that this version had replaced in one of them is in force again."""
 
 
 class Trials(ReadResult):
     trials: list[VersionTrial]
     """Those of the last 32 versions, oldest first."""
+    last_good: int | None = None
+    """The version to which `nefia config rollback` goes by default. 0 is the state before the first
+    push. A leader with nefia 0.11.0 leaves it out."""
 
 
 class ConfigTrials(Read[Trials]):

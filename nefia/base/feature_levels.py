@@ -26,10 +26,10 @@ matter only to stored data.
 CODED_LEVEL = 4
 """The history stores an event's code and data, instead of its sentence."""
 
-OLDEST_LEVEL = 11
+OLDEST_LEVEL = 12
 """The previous release's level. An older peer is refused, and older data is raised to it."""
 HOW_TO_UPGRADE = (
-    "upgrade all members to nefia 0.10.0 first, one release at a time; or stop nefia on all "
+    "upgrade all members to nefia 0.11.0 first, one release at a time; or stop nefia on all "
     "members, upgrade them, and start them again"
 )
 

@@ -5,7 +5,7 @@ that is `nefia queue work` is one without saying so.
 """
 
 from collections.abc import Iterator, Sequence
-from itertools import takewhile
+from itertools import pairwise, takewhile
 from typing import Protocol
 
 from attrs import evolve, fields
@@ -99,6 +99,29 @@ def undeclared_workers(services: Sequence[ServiceConfig]) -> Iterator[str]:
                 f"{format_duration(each.stop_timeout)}. If {each.name} only finishes its jobs in "
                 "that time, set finishes_jobs: true; a failure then ends the wait."
             )
+
+
+def queues_in_command(service: ServiceConfig) -> list[str]:
+    """Return the `--queue` of a service that is `nefia queue work`."""
+    return [value for option, value in pairwise(_options(service)) if option == "--queue"]
+
+
+def queues_judged_by_tasks(service: ServiceConfig) -> list[str]:
+    """Return the queues whose failed tasks show that this worker is broken.
+
+    With `--ssh`, a task fails by what happens on its host. A scheduled job runs too seldom.
+    """
+    if not service.is_worker or service.cron or "--ssh" in _options(service):
+        return []
+    return queues_in_command(service) or [*getattr(service, "queues", ())]
+
+
+def _options(service: ServiceConfig) -> list[str]:
+    """Return the words of `nefia queue work` before the task's command."""
+    if not (isinstance(service, CommandConfig) and service.is_queue_worker):
+        return []
+    own_words = takewhile(lambda word: word != "--", service.run)
+    return [part for word in own_words for part in word.split("=", 1)]
 
 
 def launcher_of_worker(service: object) -> str | None:

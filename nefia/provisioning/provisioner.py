@@ -58,7 +58,7 @@ class Provisioner:
         self.trials: TrialKeeper | None = None
         if self.receiver:
             self.sender = Sender(*parts, self.receiver)
-            self.trials = TrialKeeper(outside, self.receiver, self.sender)
+            self.trials = TrialKeeper(outside, config, self.receiver, self.sender)
 
     def start(self, nursery: trio.Nursery) -> None:
         """Start the tasks that last as long as the daemon."""

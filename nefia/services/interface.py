@@ -313,8 +313,8 @@ class VersionSource:
         """Return the version for which the service's `migrate` has yet to succeed, if any."""
         return NO_VERSION
 
-    async def note_migration(self, name: str, version: int) -> bool:
-        """Commit that it has succeeded. Return False if another version has come meanwhile."""
+    async def note_migration(self, name: str, version: int, *, only_begins: bool = False) -> bool:
+        """Commit that it begins or has succeeded. Return False if another version has come."""
         return True
 
     def is_changed(self, name: str) -> bool:
@@ -324,6 +324,23 @@ class VersionSource:
     async def clearance(self, service: Supervisable) -> str:
         """Record what the cluster must know before a start. Return why it may not begin, or ""."""
         return ""
+
+    def takes_blame(self, name: str, error: str, *, is_replaced: bool, has_run: bool) -> bool:
+        """Note a service's failure. Return True if a version is to blame, and not this node.
+
+        `is_replaced` says that a reload has come since the start of what has failed.
+        """
+        return False
+
+    async def until_judged(self, name: str) -> None:
+        """Wait for the verdict on a version that this service has failed, if one is due."""
+
+    def excuses_check(self, name: str, since: float, *, is_start: bool = False) -> bool:
+        """Return whether a check that has failed `since` then says nothing about its service."""
+        return False
+
+    def note_redirect(self, name: str, location: str) -> None:
+        """Note whether the service's last `check_http` was sent on to its own path, and where."""
 
 
 class HealthSource:
@@ -342,9 +359,9 @@ class HealthSource:
         raise AssertionError
 
     def has_passed_since(self, name: str, since: float) -> bool:
-        """Return whether a running service has no check, or has passed one that began `since` then.
+        """Return whether a running service has no check, or its last began `since` then and passed.
 
-        If not, its next check is brought forward, unless the last has failed.
+        If not, it gets a further check soon, whose failure does not count against it.
         """
         return True
 

@@ -17,11 +17,11 @@ from nefia.api.watch import ServiceEvent
 from nefia.base.clock import NodeClock
 from nefia.config.schema.service_base import AUTO, RETRY, YIELD
 from nefia.node.node import Node
+from nefia.services.interface import VersionSource
 from nefia.services.service_history import ServiceHistory
-from nefia.services.supervised import Supervised
+from nefia.services.supervised import Files, Supervised
 from nefia.services.supervisor import Supervisor
 from nefia.state.cluster.placement import AUTO_FAILURES
-from nefia.state.records.trials import OPEN
 
 MAX_PENDING_EVENTS = 64
 """The most service events that may wait for the history. Beyond that, the oldest are dropped."""
@@ -30,8 +30,15 @@ MAX_PENDING_EVENTS = 64
 class Reports:
     """Takes the supervisor's callbacks. Start `run` in the leadership scope."""
 
-    def __init__(self, node: Node, clock: NodeClock, supervisor: Callable[[], Supervisor]) -> None:
+    def __init__(
+        self,
+        node: Node,
+        clock: NodeClock,
+        supervisor: Callable[[], Supervisor],
+        versions: VersionSource,
+    ) -> None:
         self._node = node
+        self._versions = versions
         self._supervisor = supervisor
         self._history = ServiceHistory(clock, supervisor, self._record)
         self._to_move: dict[str, Supervised] = {}
@@ -60,23 +67,15 @@ class Reports:
 
     def failed(self, each: Supervised) -> None:
         self._history.failed(each)
-        if self._is_version_to_blame(each):
+        is_replaced = each.files is not Files.CURRENT or each not in self._supervisor().all
+        if self._versions.takes_blame(
+            each.name, each.error, is_replaced=is_replaced, has_run=each.has_run
+        ):
             return  # Another node would run the same files. Going back is the remedy.
         on_failure = self._on_failure_of(each)
         if on_failure == YIELD or (on_failure == AUTO and each.failures >= AUTO_FAILURES):
             self._to_move[each.name] = each
             self._move_wanted.set()
-
-    def _is_version_to_blame(self, each: Supervised) -> bool:
-        """A failed version may have to stay, as after its migration has begun.
-
-        It stays to blame until the service has run. A move would then also end the later services
-        that still run here, since on the next node they would wait for this one.
-        """
-        trial = self._node.replica.applier.machine.trials.current
-        if trial is None or each.name not in trial.pending:
-            return False
-        return trial.state in OPEN or (trial.state == "failed" and not each.has_run)
 
     def _on_failure_of(self, each: Supervised) -> str:
         if not each.is_vital and each.companion_of is None:

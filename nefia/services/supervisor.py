@@ -175,6 +175,7 @@ class Supervisor:
             case Phase.BACKING_OFF:
                 doublings = min(each.failures - 1, 16)
                 await sleep(self._clock, min(FIRST_RETRY_SECONDS * 2**doublings, MAX_RETRY_SECONDS))
+                await self._health.versions.until_judged(each.name)
                 return Event.RETRY
             case Phase.BLOCKED:
                 await sleep(self._clock, HOLD_SECONDS if self._hold_of(each) else OBSTACLE_SECONDS)
@@ -203,12 +204,15 @@ class Supervisor:
             each.error = obstacle
             return Event.BLOCK
         each.check_error = ""
+        began = self._clock.now()
         error = await self._while_data_stays(each, partial(self._attempt, each, tenure))
         if not error:
             return Event.READY
-        if each.check_error:
-            error += f"; {check_says(each.check_error)}"
-        return await self._end_failed_start(each, error)
+        if not each.check_error:
+            return await self._end_failed_start(each, error)
+        error += f"; {check_says(each.check_error)}"
+        is_excused = self._health.versions.excuses_check(each.name, began, is_start=True)
+        return await self._end_failed_start(each, error, is_excused=is_excused)
 
     async def _while_data_stays(self, each: Supervised, step: Callable[[], Awaitable[str]]) -> str:
         """Return the error of a step of the start, or end that step if the service's data goes."""
@@ -253,6 +257,8 @@ class Supervisor:
             return None
         if self._hold_of(each):  # The files are not those of that version yet.
             return Event.BLOCK
+        if not await versions.note_migration(each.name, version, only_begins=True):
+            return Event.BLOCK
         each.awaits_migration = True
         self.advance()
         migrate = each.service.migrate
@@ -273,13 +279,21 @@ class Supervisor:
         each.awaits_migration = False
         return None
 
-    async def _end_failed_start(self, each: Supervised, error: str) -> Event:
+    async def _end_failed_start(
+        self, each: Supervised, error: str, *, is_excused: bool = False
+    ) -> Event:
+        """A start that `is_excused` lets the later services go first, and counts for nothing."""
         await trio.lowlevel.checkpoint_if_cancelled()
         each.service.fence()
         if each.files is Files.STALE and each.phase is Phase.STARTING:
             # A reload has overtaken this start, so the failure may be the former version's.
             each.stop_reason = RECONFIGURED
             return Event.STOP
+        if is_excused:
+            each.error = error
+            each.has_failed = True
+            each.stop_reason = "it did not start"
+            return Event.FAIL
         return self._fail(each, error, stop_reason="it did not start")
 
     async def _watch(self, each: Supervised, tenure: Tenure) -> Event:

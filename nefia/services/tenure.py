@@ -153,7 +153,7 @@ class TenureManager(LeaderServices):
         self._state = TenureState()
         self._deadlines = TenureDeadlines(node.replica.raft, clock, set_deadline)
         self._turn = Turn(node, clock, lambda: self._guard)
-        self._reports = Reports(node, clock, lambda: self.supervisor)
+        self._reports = Reports(node, clock, lambda: self.supervisor, self._health.versions)
         self.supervisor: Supervisor = Supervisor(
             services,
             clock,

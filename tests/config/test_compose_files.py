@@ -6,8 +6,9 @@ from attrs import evolve
 from nefia.config.compose import named_files
 from nefia.config.files import reading, writing
 from nefia.config.push.bundle import Bundle, pack
-from nefia.config.push.changes import describe, hidden_differences
+from nefia.config.push.changes import describe, private_differences
 from nefia.config.push.plan import PushPlan
+from nefia.config.push.secrets import replaced_secrets
 from nefia.config.schema.compose import ComposeConfig
 from nefia.config.validation.compose import compared_files
 from nefia.node.settings import file_digests
@@ -154,23 +155,58 @@ services:
 @as_root
 @pytest.mark.parametrize("file", ["compose.yaml", "compose.override.yaml"])
 @pytest.mark.parametrize(
-    ("old", "new", "may_be_secret"),
+    ("old", "new", "secret"),
     [
-        ("redis:7", "redis:8", False),
-        ("shop:1", "shop:2", False),
-        ("one", "four", True),
-        ("two", "four", True),
-        ("three", "four", True),
-        ("services:", "services: [", True),
+        ("redis:7", "redis:8", None),
+        ("shop:1", "shop:2", None),
+        ("one", "four", "declared"),
+        ("two", "four", "undeclared"),
+        ("three", "four", "declared"),
+        ("KEY: one", "KEY: one, MORE: five", "undeclared"),
+        ("{KEY: one}", '["KEY=one"]', "undeclared"),
+        ("{KEY: one}", "{}", "declared"),
+        ("services:", "services: [", "declared"),
     ],
 )
-def test_a_new_image_is_no_new_secret(open_directory, file, old, new, may_be_secret):
+def test_only_a_project_s_variables_are_declared_secrets(open_directory, file, old, new, secret):
     config = node(open_directory, **{file: SHOP})
     path = open_directory / "shop" / file
     good = PushPlan.of(config, Bundle.decode(pack(config, b"")))
     path.write_text(SHOP.replace(old, new))
     pushed = PushPlan.of(config, Bundle.decode(pack(config, b"")))
-    assert hidden_differences(good, pushed) == ([str(path)] if may_be_secret else [])
+    declared = replaced_secrets(config, good, pushed).changed_in
+    assert declared == ([str(path)] if secret == "declared" else [])
+    assert private_differences(good, pushed) == ([str(path)] if secret else [])
+
+
+NAMING = """
+services:
+  web: {image: "shop:1", env_file: web.env}
+secrets: {password: {file: password}}
+configs: {site: {file: nginx.conf}}
+"""
+
+
+@as_root
+@pytest.mark.parametrize(
+    ("file", "text", "is_replaced"),
+    [
+        ("web.env", "A=2", True),
+        ("web.env", "A=1\nA=2", True),
+        ("web.env", "# More\nA=1\nB=2", False),
+        (".env", "", True),
+        ("password", "A=1\nB=2", True),
+        ("nginx.conf", "A=2", False),
+    ],
+)
+def test_the_files_with_a_project_s_variables_and_secrets(open_directory, file, text, is_replaced):
+    files = dict.fromkeys(("web.env", ".env", "password", "nginx.conf"), "A=1")
+    config = node(open_directory, **{"compose.yaml": NAMING}, **files)
+    path = open_directory / "shop" / file
+    good = PushPlan.of(config, Bundle.decode(pack(config, b"")))
+    path.write_text(text)
+    pushed = PushPlan.of(config, Bundle.decode(pack(config, b"")))
+    assert replaced_secrets(config, good, pushed).changed_in == [str(path)] * is_replaced
 
 
 @as_root

@@ -19,7 +19,7 @@ from nefia.config.files.sets import MAX_BYTES, contents_of
 from nefia.config.push import bodies, history
 from nefia.config.push.bodies import Bodies
 from nefia.config.push.bundle import Bundle, digest_of, pack, repack
-from nefia.config.push.changes import describe, hidden_differences
+from nefia.config.push.changes import describe, private_differences
 from nefia.config.push.history import History
 from nefia.config.push.plan import PushPlan
 from nefia.config.push.store import Kept
@@ -182,7 +182,7 @@ def test_the_kept_bodies_are_bounded(pair, monkeypatch):
         data = pack(pair.sender, b"", keeps_body=True)
         kept.add(Kept("cluster", number, digest_of(data), 0), data)
         kept.store.install(kept.find(str(number)).version, {})
-        kept.prune(last_good=1)
+        kept.prune(needed={1})
     assert [*kept.by_name()] == ["1", "5", "6"]
     assert len([*(pair.source.parent / ".push").glob("*.body")]) == 3
 
@@ -206,7 +206,7 @@ def test_the_kept_bodies_are_bounded(pair, monkeypatch):
     ],
     ids=["OpenSSL", "a parser", "a key", "a key in JSON"],
 )
-def test_a_library_that_only_mentions_keys_does_not_block_the_way_back(
+def test_a_library_that_only_mentions_keys_is_not_named_on_the_way_back(
     open_directory, content, is_secret
 ):
     pair = Pair(open_directory)
@@ -214,4 +214,4 @@ def test_a_library_that_only_mentions_keys_does_not_block_the_way_back(
     (pair.source / "library").write_bytes(bytes(PIECE_BYTES - 30) + content)
     old = sent(pair)
     (pair.source / "library").write_bytes(bytes(200))
-    assert hidden_differences(old, sent(pair)) == ([f"{pair.target}/library"] if is_secret else [])
+    assert private_differences(old, sent(pair)) == ([f"{pair.target}/library"] if is_secret else [])

@@ -17,6 +17,7 @@ from ruamel.yaml import YAML
 from nefia.base.errors import ServiceFailed
 from nefia.config.push.history import History
 from nefia.daemon.daemon import Daemon
+from nefia.services.checks.network import HttpAnswer
 from nefia.tls.keystore import OPERATOR_KEY, write_files
 from tests.daemon.commands import nefia
 from tests.daemon.simulated import simulated_machine
@@ -45,7 +46,12 @@ class ScriptedService(StubService):
             site.prepared.append(self.script)
         if self.behaviour == "hangs":
             await trio.sleep_forever()
-        is_broken = self.behaviour == "exits" or self.config.name in site.broken
+        name = self.config.name
+        is_broken = (
+            self.behaviour == "exits"
+            or not site.broken.isdisjoint({name, (self._guard.node, name)})
+            or f"breaks-{name}" in [script.split()[0] for script in site.serving().values()]
+        )
         self.broken = f"{self.script}: exit code 1" if is_broken else ""
         self.start_seconds = 8 if self.behaviour == "slow" else 0.01
         await super().start(tenure)
@@ -56,7 +62,7 @@ class ScriptedService(StubService):
         script = self._read()
         site.migrations.append((self.config.name, script))
         site.on_migration(self.config.name, script)
-        await trio.sleep(MIGRATE_SECONDS)
+        await trio.sleep(site.migrate_seconds)
         if script.startswith("unmigratable"):
             raise ServiceFailed(f"migrate of {script}: exit code 1")
 
@@ -94,12 +100,18 @@ class Deployments(Cluster):
         """The script of each start that has run `before_start`."""
         self.migrations = []
         """The service and the script of each migration that has begun."""
+        self.migrate_seconds = MIGRATE_SECONDS
         self.on_migration = lambda name, script: None
         self.last_runs = {}
         """Like `serving`, but a service also counts while it fails over."""
         self.broken = set()
-        """The services that cannot start, whatever their scripts."""
+        """The services that cannot start, whatever their scripts: names, or pairs of a node and a
+        name. Nor can `web` beside a service with the behaviour `breaks-web`."""
+        self.answer = lambda headers: HttpAnswer()
+        """Returns what each `check_http` finds."""
         self._patch = patch
+        for module in ("health", "network"):
+            patch.setattr(f"nefia.services.checks.{module}.check_http", self._check_http)
         patch.setattr(Daemon, "_keep_guard", lambda *it, **named: self._keep_guard(*it, **named))
         key = (self.members[0].directory / OPERATOR_KEY).read_bytes()
         write_files(self.members[-1].directory, {OPERATOR_KEY: key})
@@ -109,6 +121,9 @@ class Deployments(Cluster):
             member.configure()
             member.directory.chmod(0o755)
             self._change(member, lambda settings: settings["cluster"].update(raft=TIMEOUTS))
+
+    async def _check_http(self, url, headers=()):
+        return self.answer(dict(headers))
 
     async def _keep_guard(self, daemon, task_status):
         node_id = daemon._config.node_id
@@ -185,8 +200,17 @@ class Deployments(Cluster):
 
     def serving(self):
         """Return the script of each service that runs."""
-        services = (each for guard in self.guards.values() for each in guard.services)
-        return {each.config.name: each.script for each in services if each.runs}
+        return {each.config.name: each.script for each in self._running()}
+
+    def variables(self, name):
+        """Return the `env` of a service that runs."""
+        return next(dict(each.config.env) for each in self._running() if each.config.name == name)
+
+    def all_services(self):
+        return [each for guard in self.guards.values() for each in guard.services]
+
+    def _running(self):
+        return [each for each in self.all_services() if each.runs]
 
 
 @asynccontextmanager

@@ -9,10 +9,11 @@ import trio
 
 from nefia.api.history import ConditionBegan
 from nefia.base.errors import EXIT_REVERTED
-from nefia.base.feature_levels import TRIALS_LEVEL
+from nefia.base.feature_levels import OLDEST_LEVEL
 from nefia.node.replication.replica import Replica
 from nefia.provisioning.push.judge import STEADY_SECONDS
 from nefia.provisioning.push.trials import TrialKeeper
+from nefia.services.checks.network import HttpAnswer
 from nefia.state.cluster.events import decode_detail
 from nefia.state.cluster.statements import encode_statement
 from tests.daemon.deploying import BAD, deployments
@@ -70,20 +71,22 @@ async def test_a_bad_version_undoes_itself_and_harms_no_other_service(behaviour)
         ({}, range(7, 1000), EXIT_REVERTED),
         ({"check_interval": "30s"}, range(1, 1000), EXIT_REVERTED),
         ({}, range(9, 12), 0),
+        ({"check_interval": "90s"}, range(9, 12), 0),
         ({}, [second for second in range(1000) if second % 6 >= 2], EXIT_REVERTED),
     ],
-    ids=["shortly before the end", "between two checks", "for a moment", "again and again"],
+    ids=["near the end", "between two checks", "for a moment", "once in 90 s", "again and again"],
 )
-async def test_a_trial_ends_with_a_check(monkeypatch, keys, failing, exit_code):
+async def test_a_trial_ends_with_a_check(keys, failing, exit_code):
     """Version 2 answers with errors in the `failing` seconds after its first check."""
     first_check_at = cache(trio.current_time)
 
-    async def check_http(url):
+    def answer(headers):
         is_new = site.last_runs["web"] == "good 2"
-        return "500" if is_new and int(trio.current_time() - first_check_at()) in failing else ""
+        has_failed = is_new and int(trio.current_time() - first_check_at()) in failing
+        return HttpAnswer("500" if has_failed else "")
 
-    monkeypatch.setattr("nefia.services.checks.health.check_http", check_http)
     async with deployments() as site:
+        site.answer = answer
         pushed = await site.deploy(site.members[1], "good 2", check_http="http://web/", **keys)
         assert pushed.exit_code == exit_code, pushed.output
 
@@ -172,15 +175,6 @@ async def test_a_repeated_push_passes_once_the_cause_is_gone():
         assert site.serving() == FIRST
 
 
-@pytest.mark.release
-async def test_no_secret_comes_back():
-    async with deployments(web={"env": {"TOKEN": "leaked"}, "on_failure": "retry"}) as site:
-        standby = site.members[1]
-        failed = await site.deploy(standby, "exits 2", env={"TOKEN": "new"})
-        assert "env of web" in failed.stderr
-        assert await site.results(standby) == {1: "good", 2: "failed"}
-
-
 @pytest.mark.parametrize("is_recorded", mostly_for_release([True, False], landing=1))
 async def test_old_code_never_follows_a_new_before_start(monkeypatch, is_recorded):
     async def at_once(*_):
@@ -245,16 +239,16 @@ async def test_a_push_during_a_trial_takes_over_its_services():
 
 
 @pytest.mark.release
-async def test_beside_an_older_member_a_push_is_judged_but_does_not_go_back(monkeypatch):
-    async with deployments(web={"on_failure": "retry"}) as site:
+async def test_beside_an_older_member_a_push_is_tried_by_the_entries_that_it_knows(monkeypatch):
+    async with deployments(web={"env": {"TOKEN": "leaked"}}) as site:
         standby = site.members[1]
-        monkeypatch.setattr(Replica, "feature_level", TRIALS_LEVEL - 1)
-        failed = await site.deploy(standby, "crashes 2")
-        assert failed.exit_code == 1
-        assert "crashes 2" in failed.stderr
-        assert [*standby.node.machine.trials.records] == [1]
-        assert (await site.config(standby, "rollback", "--yes")).exit_code == 0
+        monkeypatch.setattr(Replica, "feature_level", OLDEST_LEVEL)
+        failed = await site.deploy(standby, "crashes 2", env={"TOKEN": "new"})
+        assert failed.exit_code == EXIT_REVERTED
         assert site.serving() == FIRST
+        assert site.variables("web") == {"TOKEN": "new"}
+        trials = standby.node.machine.trials.records
+        assert [trials[version].level_of_values() for version in (2, 3)] == [0, 0]
 
 
 @pytest.mark.release

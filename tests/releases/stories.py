@@ -607,7 +607,7 @@ def trial_commands(story, random):
     pushed = [each.version for each in held(story, "statement") if each.kind == "config"]
     newest = max(pushed, default=0)
     names = ("db", "shop", "worker")
-    to = story.machine.trials.last_good(newest + 1)
+    to = max((it.version for it in held(story, "trial") if it.state == "good"), default=0)
     fallback = records.Fallback(to, 1, random.randbytes(32), b"f" * 64) if to else None
     fallback = pick((fallback, fallback, None))
     push = commands.BeginTrial(

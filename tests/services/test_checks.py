@@ -13,6 +13,7 @@ from nefia.config.schema.services import CommandConfig, HookConfig
 from nefia.raft.leader_preference import FailedChecks
 from nefia.services.checks.eligibility import EligibilityCheck
 from nefia.services.checks.health import Health
+from nefia.services.checks.network import HttpAnswer, check_http
 from tests.processes import free_ports
 from tests.services.real_guard import TENURE
 from tests.tls.certificates import bake, write
@@ -66,6 +67,51 @@ async def test_http(health, nursery, pieces, verdict) -> None:
     config = HookConfig(name="web", check_http=f"http://{at}/health?token=x", check_timeout=30)
     assert await health.check(config, TENURE) == (verdict and f"http://{at}/health{verdict}")
     assert requests[0].startswith(f"GET /health?token=x HTTP/1.1\r\nHost: {at}\r\n".encode())
+
+
+@pytest.mark.parametrize(
+    ("location", "redirect"),
+    [
+        ("https://{at}/health?token=x", "https://{at}/health"),
+        ("//shop.example.com/health?token=x", "http://shop.example.com/health"),
+        ("https://shop.example.com/login?next=/health", ""),
+        ("/health/?token=x", ""),
+        ("/health?token=x", ""),
+        ("http://[", ""),
+    ],
+)
+async def test_a_redirect_that_changes_only_the_scheme_or_the_host(nursery, location, redirect):
+    target = location.format(at="127.0.0.1").encode()
+    at, _ = await serve(nursery, b"HTTP/1.1 301 Moved\r\n", b"location: %s\r\n\r\n" % target)
+    answer = await check_http(f"http://{at}/health?token=x")
+    assert answer == HttpAnswer(error="", redirect=redirect.format(at="127.0.0.1"))
+
+
+async def test_check_headers_replace_the_usual_ones(health, nursery) -> None:
+    at, requests = await serve(nursery, b"HTTP/1.1 200 OK\r\n\r\n")
+    headers = (("host", "shop.example.com"), ("X-Forwarded-Proto", "https"))
+    config = HookConfig(name="web", check_http=f"http://{at}/", check_headers=headers)
+    assert await health.check(config, TENURE) == ""
+    assert requests[0].lower().count(b"host:") == 1
+    assert b"\r\nHost: shop.example.com\r\n" in requests[0]
+    assert b"\r\nX-Forwarded-Proto: https\r\n" in requests[0]
+
+
+async def test_a_trial_s_further_checks_kill_no_service_sooner(autojump_clock, nursery) -> None:
+    health = Health("node-1", TrioNodeClock())
+    health._ask = AsyncMock(return_value="refused")
+    config = HookConfig(name="web", check=("false",), check_interval=90)
+
+    async def trial():
+        while True:
+            await trio.sleep(0.1)
+            health.has_passed_since("web", trio.current_time())
+
+    nursery.start_soon(trial)
+    began = trio.current_time()
+    await health.failure(config, TENURE)
+    assert trio.current_time() - began == pytest.approx(3 * 90, abs=1)
+    assert health._ask.call_count > 100
 
 
 async def test_https_takes_any_certificate(health, nursery, tmp_path) -> None:

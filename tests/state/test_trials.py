@@ -1,11 +1,14 @@
-"""The state keeps a trial's verdict from racing with the next push, or with a `before_start`."""
+"""The state keeps a trial's verdict from racing with the next push, or with a `before_start`.
+
+These entries are those of feature level 12. `test_passing.py` has those of today.
+"""
 
 import pytest
 from msgspec.structs import replace
 
-from nefia.state.cluster.trials import KEPT_TRIALS
 from nefia.state.commands import BeginTrial, EndTrial, NoteMigration, NotePreparation, PutStatement
 from nefia.state.machine import Machine
+from nefia.state.migrations.trials import KEPT_TRIALS
 from nefia.state.records import Fallback
 from tests.state.state_driver import Driver
 
@@ -70,7 +73,7 @@ def test_after_a_failed_version_only_a_repeated_push_is_tried_on_its_services(
     driver.do(EndTrial(2, "it crashes", stays_because="a secret differs"))
     driver.do(push(3, *changed))
     assert driver.machine.trials.open.services == tried
-    assert driver.machine.trials.is_unproven("web")
+    assert driver.machine.trials.find_unproven("web").passed_with == 1
 
 
 def test_only_the_newest_trials_are_kept_and_a_snapshot_has_them(driver):
@@ -124,6 +127,5 @@ def test_the_last_good_version_is_known_after_any_number_of_failures(driver):
     for version in range(2, 2 * KEPT_TRIALS):
         driver.do(push(version, "web"))
         driver.do(EndTrial(version, "it crashes", stays_because="a secret differs"))
-        assert driver.machine.trials.last_good(before=version) == 1
-        assert driver.machine.trials.last_good(before=version + 1) == 1
+        assert driver.machine.trials.last_good() == 1
     assert len(driver.machine.trials.records) == KEPT_TRIALS + 1

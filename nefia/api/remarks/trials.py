@@ -1,10 +1,15 @@
 """The remarks about a pushed version that has failed its trial."""
 
+from nefia.api.fields import Public
 from nefia.api.remarks.remark import Fault, Notice
+from nefia.base.text import listed
 
 
 class VersionFailed(Fault, tag="version_failed"):
-    """The newest version has failed its trial, and the cluster could not go back without harm."""
+    """A version has failed its trial, and the cluster could not go back without harm.
+
+    It lasts until the services of that trial have passed, also if other services are pushed.
+    """
 
     headline = "version {version} of the configuration has failed, and stays in force"
     says = "version {version} has failed, and stays in force since {stays_because}: {error}"
@@ -45,6 +50,17 @@ class VersionReverted(Notice, tag="version_reverted"):
     to: int
     """The last good version."""
     error: str
+    private_files: Public[tuple[str, ...]] = ()
+    """The first of the restored files that not everybody may read. If the failed version had
+    replaced a secret in one of them, the old secret is in force again."""
+
+    def fact(self) -> str:
+        if not self.private_files:
+            return super().fact()
+        return (
+            f"version {self.version} has failed, so the files of version {self.to} are in force "
+            f"again, with any old secret in {listed(self.private_files)}: {self.error}"
+        )
 
     @property
     def last_good(self) -> int:

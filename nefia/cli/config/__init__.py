@@ -22,7 +22,7 @@ from msgspec.structs import replace
 lazy import trio
 
 from nefia.api.cluster import GetStatus
-from nefia.api.pushes import ConfigCheck, ConfigPush, PushChecked, Pushed, ReloadCheck
+from nefia.api.pushes import ConfigCheck, ConfigPush, PushChecked, Pushed, ReloadCheck, Stays
 from nefia.api.status import Status
 from nefia.base.caller import MAX_USER_CHARACTERS
 from nefia.base.errors import (
@@ -33,10 +33,8 @@ from nefia.base.errors import (
     NotFound,
     OutcomeUnknown,
     Permission,
-    ServiceFailed,
     TLSFailed,
 )
-from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.base.text import listed, printable, quoted
 from nefia.cli.config import history as config_history
 from nefia.cli.config import trial as config_trial
@@ -89,7 +87,6 @@ lazy from nefia.services import machine_faults
 lazy from nefia.services.virtual_ip import placement
 lazy from nefia.services.virtual_ip.interfaces import missing_interfaces
 lazy from nefia.state.cluster.statements import encode_statement
-lazy from nefia.state.cluster.trials import KEPT_TRIALS, last_good
 lazy from nefia.tls.operator_key import require_key, sign
 
 PUSH_SECONDS = 150.0
@@ -260,7 +257,7 @@ def push_of_file(setup: Setup, config: Config, path: Path) -> SignedPush:
     assert config.path is not None
     status = setup.call(GetStatus())
     history = History(config.path, status.cluster_id or "")
-    if status.feature_level >= TRIALS_LEVEL and (bundle := amended(config, history, path)):
+    if bundle := amended(config, history, path):
         return SignedPush(setup, config, status, partial(repack, bundle), is_staged=True)
     return SignedPush(setup, config, status, partial(pack, config))
 
@@ -343,9 +340,7 @@ def _last_good(setup: Setup, status: Status) -> str:
             "there is no push to roll back on this node",
             hint="run the command on a server; nefia config history lists what it has kept",
         )
-    trials = config_trial.known_trials(setup, status)
-    newest = max([status.config_version.cluster, *trials])
-    return str(last_good(newest, config_trial.states_of(trials)))
+    return str(config_trial.last_good_version(setup, status.config_version.cluster))
 
 
 def _review(config: Config, name: str, bundle: Bundle, why: str, *, is_brief: bool) -> None:
@@ -395,12 +390,15 @@ class SignedPush:
         self._status = status
         self._force = force
         self._no_revert = no_revert
+        self._is_rollback = bool(rollback_of)
         self._salt = os.urandom(SALT_BYTES)
         user = os.environ.get("SUDO_USER") or "root"
         self._user = printable(user[:MAX_USER_CHARACTERS])
         self._bundle = pack(self._salt, Origin(self._user, status.node_id, rollback_of))
         self._source = self._salt.hex(), self._user, rollback_of, force, is_staged
         self._is_staged = is_staged
+        self._checked: PushChecked | None = None
+        self._ways_back: dict[int, WayBack | NoWayBack] = {}
         self._seconds = LARGE_PUSH_SECONDS if body_named_by(self._bundle) else PUSH_SECONDS
 
     def staged(self) -> AbstractContextManager[None]:
@@ -416,25 +414,26 @@ class SignedPush:
         assert self._config.path is not None
         return History(self._config.path, self._status.cluster_id or "")
 
-    def _way_back(self, version: int) -> WayBack | NoWayBack:
-        """Return what becomes of `version` if it fails."""
+    def _way_back(self, checked: PushChecked) -> WayBack | NoWayBack:
+        """Return what becomes of the version if it fails."""
         if self._no_revert:
-            return NoWayBack("it was pushed with --no-revert")
-        if self._status.feature_level < TRIALS_LEVEL:
-            return NoWayBack(config_trial.OLDER_MEMBER)
-        trials = config_trial.known_trials(self._setup, self._status)
-        to = last_good(version, config_trial.states_of(trials))
-        if to and version - to > KEPT_TRIALS:  # One of them may have forbidden going back.
-            return NoWayBack(f"the cluster no longer knows all that has failed since version {to}")
-        return way_back(self._config, self._history(), to, Bundle.decode(self._bundle))
+            return NoWayBack(Stays.NO_REVERT.clause(checked.version))
+        if checked.stays_because or not checked.back_to:
+            return NoWayBack(checked.stays_because or Stays.UNSIGNED.clause())
+        to = checked.back_to
+        if to not in self._ways_back:
+            pushed = Bundle.decode(self._bundle)
+            self._ways_back[to] = way_back(self._config, self._history(), to, pushed)
+        return self._ways_back[to]
 
     def _request(self, version: int) -> ConfigPush:
         """Sign the push, and as the version after it the rollback for the case that it fails."""
         cluster_id = self._status.cluster_id or ""
         request = ConfigPush(self._signed(cluster_id, version, self._bundle), *self._source)
-        if self._status.feature_level < TRIALS_LEVEL:  # This node's daemon may be the older one.
-            return request
-        back = self._way_back(version)
+        assert self._checked is not None, "the check gives the version"
+        if self._checked.is_during_trial:  # That trial may have ended during the question.
+            self.check_quietly()
+        back = self._way_back(self._checked)
         if isinstance(back, NoWayBack):
             return replace(request, stays_because=back.why, no_revert=self._no_revert)
         origin = Origin(self._user, self._status.node_id, str(back.to))
@@ -447,8 +446,9 @@ class SignedPush:
         if not checked.result.unchanged:
             _show_changes(self._status.node_id, checked.result, is_brief=is_brief)
             show_left_behind(self._setup, self._config, self._bundle)
-            if isinstance(back := self._way_back(checked.result.version), NoWayBack):
-                note(f"If this version fails, it stays in force, since {back.why}.")
+            if self._is_rollback and (undone := checked.result.undoes):
+                note(f"This undoes changes of {listed(undone)} that have passed their trial.")
+            _show_way_back(self._way_back(checked.result))
         if absent := ", ".join(checked.result.unreachable):
             note(f"Not checked on these unreachable members: {absent}.")
         return checked
@@ -485,6 +485,7 @@ class SignedPush:
             raise
         if self._is_staged and not self._force:
             self._require_packed_on(checked.result.version - 1)
+        self._checked = checked.result
         return checked
 
     def require_no_repeat(self, checked: PushChecked) -> None:
@@ -496,7 +497,7 @@ class SignedPush:
         """
         if self._is_staged or checked.changes.get(self._status.node_id):
             return
-        before = config_trial.known_trials(self._setup, self._status).get(checked.version - 2)
+        before = config_trial.known_trials(self._setup).get(checked.version - 2)
         if before and before.reverted_to and is_untouched(self._config, self._history()):
             config_trial.report_failure(self._setup, before, changed=False)
 
@@ -505,7 +506,7 @@ class SignedPush:
         found = checked.result
         if found.unchanged and not self._force:
             same = unchanged_push(found)
-            if self._status.feature_level >= TRIALS_LEVEL and not dry_run:
+            if not dry_run:
                 config_trial.await_good(self._setup, same.version)
             result = checked.json if dry_run else to_builtins(same)
             show(result | {"changed": False}, f"Nothing to push. {_in_force(same)}.")
@@ -520,11 +521,8 @@ class SignedPush:
     def commit(self, version: int, remark: str) -> Answer[Pushed]:
         """Install the bundle, and wait until it has proven to work. Raises NefiaError."""
         answer = self.install(version, remark)
-        if answer.result.is_tried:
-            if config_trial.await_good(self._setup, version):
-                line(f"Version {version} is good.")
-        else:
-            config_trial.await_running(self._setup, answer.result)
+        if config_trial.await_good(self._setup, version):
+            line(f"Version {version} is good.")
         return answer
 
     def install(self, version: int, remark: str) -> Answer[Pushed]:
@@ -546,13 +544,17 @@ class SignedPush:
             line(f"{_in_force(pushed)}{remark}.")
         for name, reason in pushed.behind.items():
             note(f"{name} starts no service until it has caught up: {reason}")
-        if not (pushed.installed or pushed.is_tried):
-            raise ServiceFailed(
-                f"version {version} is committed, but no node has installed it",
-                changed=True,
-                hint="fix the causes above, or run nefia config rollback",
-            )
         return answer
+
+
+def _show_way_back(back: WayBack | NoWayBack) -> None:
+    if isinstance(back, NoWayBack):
+        note(f"If this version fails, it stays in force, since {back.why}.")
+    elif back.private_files:
+        note(
+            f"If this version fails, {printable(listed(back.private_files))} will be as in version "
+            f"{back.to} again. If you are replacing a secret there, add --no-revert."
+        )
 
 
 def unchanged_push(found: PushChecked) -> Pushed:

@@ -15,7 +15,6 @@ from msgspec import Struct
 from nefia.api.cluster import GetStatus
 from nefia.api.pushes import VersionTrial
 from nefia.base.errors import InvalidConfiguration, NefiaError, NotFound
-from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.base.text import format_second
 from nefia.cli.config.trial import known_trials
 from nefia.cli.framework import NefiaCommand, Setup, pass_setup
@@ -84,10 +83,10 @@ def _trials(setup: Setup) -> dict[str, VersionTrial]:
     """Return the trials by their versions' names, or none without a daemon."""
     with suppress(NefiaError):
         status = setup.call(GetStatus())
-        trials = known_trials(setup, status, "linearizable" if status.leader_id else "local")
+        trials = known_trials(setup, "linearizable" if status.leader_id else "local")
         newest = status.config_version.cluster if status.config_version else 0
         at_upgrade = min(trials, default=newest + 1) - 1  # That version counts as good.
-        if at_upgrade and status.feature_level >= TRIALS_LEVEL:
+        if at_upgrade:
             trials[at_upgrade] = VersionTrial(at_upgrade, "good", [])
         return {str(version): each for version, each in trials.items()}
     return {}

@@ -9,6 +9,7 @@ import os
 import re
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from enum import Enum, auto
 from functools import lru_cache
 from pathlib import PurePath
 from typing import Any, NamedTuple
@@ -18,7 +19,7 @@ from ruamel.yaml import YAML
 
 from nefia.base.text import is_printable
 from nefia.config.compose.command import ProjectInvalid, environment_of, interpolate, stamp
-from nefia.config.schema.compose import ComposeConfig, dot_env, project_files
+from nefia.config.schema.compose import ComposeConfig, dot_env, override_files, project_files
 
 MAX_FILE_BYTES = 1024 * 1024
 MAX_REMEMBERED = 256
@@ -28,8 +29,18 @@ OF_MACHINE = ("/run", "/var/run", "/dev", "/proc", "/sys")
 _SECCOMP = re.compile(r"seccomp[=:](?!unconfined$|builtin$)(.+)")
 
 
+class Role(Enum):
+    """What Compose takes from a file."""
+
+    PROJECT = auto()
+    VARIABLES = auto()
+    SECRET = auto()
+    OTHER = auto()
+
+
 class _File(NamedTuple):
     path: str
+    role: Role
     is_optional: bool = False
     """The project runs without it too, but differently."""
     defines_parts: bool = False
@@ -59,6 +70,17 @@ def defining_files(service: ComposeConfig) -> list[str]:
     return [*dict.fromkeys(each.path for each in _files_of(service) if each.defines_parts)]
 
 
+def roles_of_files(service: ComposeConfig) -> dict[str, Role]:
+    """Return each file that Compose may read for a project. A secret stays one in any other use."""
+    file = os.path.normpath(service.file)
+    roles = dict.fromkeys((file, *override_files(file)), Role.PROJECT)
+    roles[dot_env(file)] = Role.VARIABLES
+    for each in _files_of(service):
+        if each.role is Role.SECRET or roles.get(each.path, Role.OTHER) is Role.OTHER:
+            roles[each.path] = each.role
+    return roles
+
+
 def _files_of(service: ComposeConfig) -> Iterator[_File]:
     scope = _Scope(service, os.path.dirname(service.file), (dot_env(service.file),))
     for file in project_files(service.file):
@@ -86,9 +108,9 @@ class _Scope:
                 yield from inner._of_include(mapping_of(include) or {"path": include})
             for part in mapping_of(document.get("services")).values():
                 yield from self._of_part(mapping_of(part))
-            for key in ("secrets", "configs"):
+            for key, role in (("secrets", Role.SECRET), ("configs", Role.OTHER)):
                 for content in mapping_of(document.get(key)).values():
-                    yield from map(_File, self._paths(mapping_of(content).get("file")))
+                    yield from self._files(mapping_of(content).get("file"), role)
 
     def _of_include(self, include: dict[str, Any]) -> Iterator[_File]:
         files = self._paths(include.get("path"))
@@ -96,27 +118,28 @@ class _Scope:
             return
         directories = self._paths(include.get("project_directory"))
         directory = directories[0] if directories else os.path.dirname(files[0])
-        env_files = [*map(_File, self._paths(include.get("env_file")))]
-        env_files = env_files or [_File(os.path.join(directory, ".env"), is_optional=True)]
+        default = _File(os.path.join(directory, ".env"), Role.VARIABLES, is_optional=True)
+        env_files = self._files(include.get("env_file"), Role.VARIABLES) or [default]
         yield from (each._replace(defines_parts=True) for each in env_files)
         variables = (*(each.path for each in env_files), *self.env_files)
         inner = evolve(self, directory=directory, env_files=variables)
         for file in files:
-            yield _File(file, defines_parts=True)
+            yield _File(file, Role.PROJECT, defines_parts=True)
             yield from inner.of_project(file)
 
     def _of_part(self, part: dict[str, Any]) -> Iterator[_File]:
         for entry in _listed(part.get("env_file")):
             env_file = mapping_of(entry) or {"path": entry}
             is_optional = str(env_file.get("required")).lower() == "false"
-            yield from (_File(path, is_optional) for path in self._paths(env_file.get("path")))
-        yield from map(_File, self._paths(part.get("label_file")))
+            for path in self._paths(env_file.get("path")):
+                yield _File(path, Role.VARIABLES, is_optional)
+        yield from self._files(part.get("label_file"), Role.OTHER)
         for option in _listed(part.get("security_opt")):
             if profile := _SECCOMP.fullmatch(str(option)):
-                yield from map(_File, self._paths(profile[1]))
+                yield from self._files(profile[1], Role.OTHER)
         extends = mapping_of(part.get("extends"))
         for file in self._paths(extends.get("file")):
-            yield _File(file, defines_parts=True)
+            yield _File(file, Role.PROJECT, defines_parts=True)
             inner = evolve(self, directory=os.path.dirname(file))
             yield from inner._of_base(file, extends.get("service"))
 
@@ -131,6 +154,9 @@ class _Scope:
             extends = mapping_of(part.get("extends")) or {"service": part.get("extends")}
             if extends.get("service") and not extends.get("file"):
                 yield from inner._of_base(file, extends["service"])
+
+    def _files(self, value: object, role: Role) -> list[_File]:
+        return [_File(path, role) for path in self._paths(value)]
 
     def _paths(self, value: object) -> list[str]:
         """Return the absolute paths for a value that is one path or a list of them."""

@@ -166,12 +166,12 @@ class FileSet(msgspec.Struct, frozen=True):
             return self
         return replace(
             self,
-            paths=tuple(_moved(path, old, new) for path in self.paths),
-            entries={_moved(path, old, new): entry for path, entry in self.entries.items()},
+            paths=tuple(moved_path(path, old, new) for path in self.paths),
+            entries={moved_path(path, old, new): entry for path, entry in self.entries.items()},
             parents=self._moved_parents(old, new),
-            validate=tuple(_moved(word, old, new) for word in self.validate),
-            env=tuple((name, _moved(value, old, new)) for name, value in self.env),
-            directory=self.directory and _moved(self.directory, old, new),
+            validate=tuple(moved_path(word, old, new) for word in self.validate),
+            env=tuple((name, moved_path(value, old, new)) for name, value in self.env),
+            directory=self.directory and moved_path(self.directory, old, new),
             declared=self.declared and _moved_data(self.declared, old, new),
         )
 
@@ -182,7 +182,7 @@ class FileSet(msgspec.Struct, frozen=True):
         # The receiver may have to create the directories above the new paths.
         for name, entry in self.parents.items():
             if name in above_paths:
-                parents[_moved(name, old, new)] = entry
+                parents[moved_path(name, old, new)] = entry
         # The source's directories still say who may read the files, so they keep their names.
         for name, entry in self.parents.items():
             may_be_above_origin = name in above_origins or name not in above_paths
@@ -190,7 +190,7 @@ class FileSet(msgspec.Struct, frozen=True):
                 parents[name] = entry
         # A link from each new path to its origin lets `above` find the source's directories.
         for path in self.paths:
-            new_path = _moved(path, old, new)
+            new_path = moved_path(path, old, new)
             if new_path != path:
                 parents[new_path] = Entry.link_to(self._origin(path))
         return parents
@@ -235,7 +235,7 @@ def _parents_of(paths: Iterable[Path]) -> set[str]:
     return {str(parent) for path in paths for parent in path.parents}
 
 
-def _moved(text: str, old: str | Path, new: str | Path) -> str:
+def moved_path(text: str, old: str | Path, new: str | Path) -> str:
     """Replace the directory `old` wherever a path in `text` begins with it.
 
     For /etc/nefia, that changes `--config=/etc/nefia/app.conf`, but not `/srv/etc/nefia/app.conf`.
@@ -244,7 +244,9 @@ def _moved(text: str, old: str | Path, new: str | Path) -> str:
 
 
 def _moved_data(declared: Declared, old: str | Path, new: str | Path) -> Declared:
-    return Declared(*(tuple(_moved(place, old, new) for place in places) for places in declared))
+    return Declared(
+        *(tuple(moved_path(place, old, new) for place in places) for places in declared)
+    )
 
 
 @lru_cache(maxsize=8)

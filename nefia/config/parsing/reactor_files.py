@@ -25,7 +25,8 @@ from nefia.base.secret_files import (
 )
 from nefia.config.schema.keys import values_of
 from nefia.config.schema.portal import PortalConfig
-from nefia.config.schema.reactor import HEADER_VALUE, MAX_HEADERS, ReactorConfig, why_no_header
+from nefia.config.schema.reactor import MAX_HEADERS, ReactorConfig, why_no_header
+from nefia.config.schema.service_base import HEADER_VALUE
 from nefia.tls import keystore
 
 MIN_SECRET_CHARACTERS = 16

@@ -5,6 +5,7 @@ and its interface names. The functions take and return text, and raise ruamel.ya
 """
 
 import re
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import lru_cache, partial
 from itertools import pairwise
@@ -80,6 +81,17 @@ def with_services_of(text: str, block: str) -> str:
     yaml, document = load_document(text)
     document["services"] = wanted
     return dump(yaml, document)
+
+
+def with_env(block: str, envs: Mapping[str, Mapping[str, Any]]) -> str:
+    """Return a result of `services_block` with another `env` for each of the named services."""
+    services = services_in(block)
+    for each in services:
+        if envs.get(each["name"]):
+            each["env"] = envs[each["name"]]
+        elif each["name"] in envs:
+            each.pop("env", None)
+    return with_services_of(block, _written(services))
 
 
 def _with_own_keys(service: dict[str, Any], own: dict[str, Any]) -> dict[str, Any]:

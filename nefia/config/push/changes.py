@@ -37,7 +37,7 @@ from nefia.config.push.provider_changes import provider_warnings
 from nefia.config.schema.compose import override_files, sections_of_projects
 from nefia.config.service_files import File
 from nefia.config.tunnel.references import sections_of_tunnels
-lazy from nefia.config.compose.tags import differs_only_in_images
+lazy from nefia.config.compose.variables import differs_only_in_images
 
 MAX_LINES = 200
 MAX_LINE_CHARACTERS = 300
@@ -47,7 +47,7 @@ MAX_NAMED = 10
 """The most services, and the most files, that a `summary` names."""
 HIDDEN = "(hidden)"
 
-_SECRET_KEYS = re.compile(r"(^|\.)(env|headers|webhook|payload)($|[.\[])")
+_SECRET_KEYS = re.compile(r"(^|\.)(env|check_headers|headers|webhook|payload)($|[.\[])")
 """The keys of a service whose values are never shown."""
 _SECRETS = (
     re.compile(
@@ -153,33 +153,38 @@ def _all_files(plan: PushPlan) -> dict[str, File | Entry]:
     return {**{str(path): file for path, file in plan.files.items()}, **listed}
 
 
-def hidden_differences(old: PushPlan, new: PushPlan) -> list[str]:
-    """Name what differs between two plans and may hold a secret.
+def secret_settings(plan: PushPlan) -> dict[tuple[str, str], str]:
+    """Return the values of the Reactor's secret keys, each by its service and its key."""
+    return {
+        (str(section.get("name")), key): value
+        for section in plan.services()
+        for key, value in _values(section)
+        if (found := _SECRET_KEYS.search(key)) and found[2] not in ("env", "check_headers")
+    }
 
-    The settings of a service that only `new` has do not count, since `old` has none in their place.
+
+def private_differences(old: PushPlan, new: PushPlan) -> list[str]:
+    """Name the files of `old` that `new` changes or deletes, and whose content the preview hides.
+
+    The environment files are left out, since nefia knows what they hold.
     """
-    found = []
-    sections = {each.get("name"): each for each in new.services()}
-    for section in old.services():
-        was = dict(_values(section))
-        now = dict(_values(sections.get(section.get("name"), {})))
-        hidden = (_SECRET_KEYS.search(key) for key in was | now if was.get(key) != now.get(key))
-        found += [f"{match[2]} of {section.get('name')}" for match in hidden if match]
     secret_paths = _secret_files(old, new)
-    paths = [*map(str, old.files | new.files)]
+    paths = [*map(str, old.files)]
     paths += _differing(entries_of(old.file_sets), entries_of(new.file_sets))
     before = _all_sides(old, paths, secret_paths)
     after = _all_sides(new, paths, secret_paths)
     compose_files = _compose_files(old)
-    for path in before | after:
-        sides = [each[path] for each in (before, after) if path in each]
-        if not any(it.is_secret and it.kind != "directory" for it in sides):
+    env_files = {each.followed(path) for each in old.file_sets for path in old.env_files()}
+    found = []
+    for path, was in before.items():
+        now = after.get(path)
+        if was.kind == "directory" or path in env_files:
             continue
-        contents = [it.content for it in sides]
-        if len(contents) > 1 and _have_same_secrets(*contents, is_compose=path in compose_files):
+        if now and _have_same_secrets(was.content, now.content, is_compose=path in compose_files):
             continue
-        found.append(path)
-    return list(dict.fromkeys(found))
+        if was.is_secret or (now and now.is_secret):
+            found.append(path)
+    return found
 
 
 def _have_same_secrets(old: Content, new: Content, *, is_compose: bool) -> bool:

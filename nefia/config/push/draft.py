@@ -13,16 +13,17 @@ from attrs import frozen
 from msgspec import UNSET, UnsetType
 
 from nefia.base.errors import Conflict, NefiaError
-from nefia.base.feature_levels import LEVEL_OF_0_12, TRIALS_LEVEL
+from nefia.base.feature_levels import LEVEL_OF_0_12
 from nefia.base.text import format_size, is_printable
 from nefia.config.data_places import Place, local_data_of, places_by_service
-from nefia.config.files.sets import SMALL_BYTES, SMALL_ENTRIES, contents_of, entries_of
+from nefia.config.files.sets import contents_of, entries_of
 from nefia.config.kinds import kind_of
 from nefia.config.loader import load, services_in_text
 from nefia.config.push import bundle
 from nefia.config.push.bodies import body_named_by
 from nefia.config.push.bundle import Bundle, Origin, digest_of
 from nefia.config.push.changes import describe
+from nefia.config.push.fallback import NoWayBack, WayBack, way_back
 from nefia.config.push.history import History
 from nefia.config.push.installation import stored_plan
 from nefia.config.push.outline import Outline
@@ -33,10 +34,8 @@ from nefia.config.push.store import Version
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import MAX_SCRIPT_BYTES, files_of, named_paths
 
-KEY_LEVELS = dict.fromkeys(("reload", "requires", "migrate", "migrate_timeout"), TRIALS_LEVEL)
-KEY_LEVELS |= dict.fromkeys(("schedule", "zone", "time_limit", "max_attempts"), TRIALS_LEVEL)
+KEY_LEVELS = {"check_headers": LEVEL_OF_0_12}
 """The feature level from which a member can load a service with each of these keys."""
-LARGE_FILES = f"files: of more than {SMALL_ENTRIES:,} entries or {format_size(SMALL_BYTES)}"
 
 
 @frozen
@@ -102,7 +101,7 @@ def draft(
     return Draft(
         data=data,
         has_file_sets=bool(plan.file_sets),
-        levels=_levels(plan) | ({LARGE_FILES: TRIALS_LEVEL} if body_named_by(data) else {}),
+        levels=_levels(plan),
         changes=describe(before, plan) if before else None,
         places=places,
         local=local,
@@ -114,12 +113,20 @@ def draft(
 
 
 def draft_fallback(
-    running: Config, node_id: str, history: History, source: Source, digest: bytes
-) -> bytes:
-    """Return the bundle of the rollback that the command has signed too. Raises NefiaError."""
-    data = _repacked(running, node_id, history, source)
+    running: Config, node_id: str, history: History, source: Source, pushed: bytes, digest: bytes
+) -> tuple[WayBack, bytes]:
+    """Return the rollback from `pushed` that the command has signed too, and its encoded bundle.
+
+    Its body is stored, since with the pushed variables it may be a new one. Raises NefiaError.
+    """
+    back = way_back(running, history, int(source.rollback_of), Bundle.decode(pushed))
+    if isinstance(back, NoWayBack):
+        raise Conflict(f"the signed way back is unusable: {back.why}", hint="run the command again")
+    data = bundle.repack(back.bundle, source.salt, _origin(node_id, source))
     _require_signed_bytes(running, data, digest)
-    return data
+    if back.keeps_variables_of and (body := back.bundle.body()):
+        history.store.bodies.keep(body)
+    return back, data
 
 
 def _origin(node_id: str, source: Source) -> Origin | UnsetType:

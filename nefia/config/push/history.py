@@ -9,6 +9,7 @@ version trustworthy, and what a push has overwritten has none.
 """
 
 import os
+from collections.abc import Collection
 from pathlib import Path
 
 from attrs import evolve
@@ -133,12 +134,13 @@ class History:
         kept = (self.store.body_of(each.version) for each in self.entries())
         return sum(each.size for each in {body, *filter(None, kept)}) <= KEPT_BYTES
 
-    def prune(self, last_good: int = 0) -> None:
+    def prune(self, needed: Collection[int] = ()) -> None:
         """Keep the newest pushes, and the newest local edits that they have overwritten, as far
         as they fit into `KEPT_BYTES`.
 
-        All else is deleted, except for the installed version and the last good one before it. A
-        script's retries of a failed push would otherwise leave nothing to roll back to.
+        All else is deleted, except for the installed version and the `needed` ones, with which
+        services have last passed. A script's retries of a failed push would otherwise leave nothing
+        to roll back to.
         """
         entries = self.entries()
         installed = self.store.installed()
@@ -151,8 +153,8 @@ class History:
         too_old = entries[:first] + edits[:-KEPT_VERSIONS]
 
         def must_stay(kept: Kept) -> bool:
-            is_last_good = kept.is_pushed and self.name_of(kept) == str(last_good)
-            return is_last_good or kept.version == installed
+            is_needed = kept.is_pushed and self.name_of(kept) in map(str, needed)
+            return is_needed or kept.version == installed
 
         bodies = {self.store.body_of(each.version) for each in entries if must_stay(each)}
         for each in (each for each in reversed(entries) if not must_stay(each)):

@@ -6,8 +6,8 @@ from typing import Any, Self
 import msgspec
 from attrs import evolve, frozen
 
-from nefia.config.files.contents import digest_of_content
-from nefia.config.files.sets import Entry
+from nefia.config.files.contents import Content, digest_of_content
+from nefia.config.files.sets import Entry, contents_of
 from nefia.config.files.users import lineage
 from nefia.config.loader import services_in_text
 from nefia.config.parsing.services_block import same
@@ -54,6 +54,52 @@ class Outline:
             if not changed_and_above.isdisjoint(_paths_of(config, plan, service)):
                 changed.add(service.name)
         return changed
+
+
+@frozen
+class Code:
+    """What a service's `migrate` runs: its command and the service's files, without variables."""
+
+    service: str
+    command: list[Any]
+    tops: frozenset[str]
+    """The files and directories that the service uses."""
+    env_files: frozenset[str]
+    files: dict[str, Content]
+
+    @classmethod
+    def of(cls, config: Config, plan: PushPlan, name: str) -> Self:
+        """Raises NefiaError."""
+        services = services_in_text(config, plan.text)
+        service = next(each for each in services if each.name == name)
+        tops = {*graph_of(services).files_used_by(service), *_paths_of(config, plan, service)}
+        env_files = {it.followed(path) for it in plan.file_sets for path in plan.env_files()}
+        code = cls(name, _migrate_of(plan, name), frozenset(tops), frozenset(env_files), {})
+        return evolve(code, files=dict(code._files_in(plan)))
+
+    def is_in(self, plan: PushPlan) -> bool:
+        if _migrate_of(plan, self.service) != self.command:
+            return False
+        found = set()
+        for path, content in self._files_in(plan):
+            if self.files.get(path) != content:
+                return False
+            found.add(path)
+        return len(found) == len(self.files)
+
+    def _files_in(self, plan: PushPlan) -> Iterator[tuple[str, Content]]:
+        contents = contents_of(plan.file_sets)
+        contents |= {str(path): file.content for path, file in plan.files.items()}
+        below = tuple(top.removesuffix("/") + "/" for top in self.tops)
+        for path, content in contents.items():
+            if (path in self.tops or path.startswith(below)) and path not in self.env_files:
+                yield path, content
+
+
+def _migrate_of(plan: PushPlan, name: str) -> list[Any]:
+    sections = (it for it in plan.services() if isinstance(it, dict) and it.get("name") == name)
+    section = next(sections, {})
+    return [section.get("migrate"), section.get("directory")]
 
 
 def _digest_of_entry(entry: Entry) -> bytes:

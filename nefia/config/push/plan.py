@@ -9,7 +9,7 @@ disk now into the same form, so that the two can be compared.
 import os
 import re
 import shutil
-from collections.abc import Container, Iterator
+from collections.abc import Container, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -81,8 +81,11 @@ class PushPlan:
     is_rollback: bool = False
 
     @classmethod
-    def of(cls, config: Config, bundle: Bundle) -> PushPlan:
-        """Merge `bundle` into the node's current nefia.yaml. Raises NefiaError."""
+    def of(cls, config: Config, bundle: Bundle, *, is_located: bool = False) -> PushPlan:
+        """Merge `bundle` into the node's current nefia.yaml. Raises NefiaError.
+
+        With `is_located`, the bundle's contents say already where they are (`located_sets`).
+        """
         here = f"{directory_of(config)}/"
         there = re.compile(r"(?<![\w./-])" + re.escape(f"{bundle.directory}/"))
         files = {
@@ -92,7 +95,10 @@ class PushPlan:
             for path, file in bundle.files.items()
         }
         services = there.sub(lambda _: here, bundle.services)
-        sets = _sets_here(config, bundle)
+        if is_located:
+            sets = _moved(bundle.file_sets, bundle.directory, here)
+        else:
+            sets = _sets_here(config, bundle)
         # Narrow the modes as the writer will, so that the plan equals the installed files. If that
         # fails, the writer reports the error.
         with suppress(NefiaError):
@@ -297,24 +303,32 @@ class PushPlan:
 
 
 def _sets_here(config: Config, bundle: Bundle) -> tuple[FileSet, ...]:
-    """Return a bundle's sets with this node's paths, also for the contents in its body.
+    """Return a stored bundle's sets with this node's paths, also for the contents in its body.
 
     Each step of a push asks for those of two or three versions, so large ones are converted once.
     """
-    assert config.path is not None
-    bodies = Bodies(config.path)
     here = directory_of(config)
 
     def converted() -> tuple[FileSet, ...]:
-        sets = bundle.file_sets
-        if body := bundle.body():
-            sets = body.sets_at(os.path.realpath(bodies.path_of(body.name)))
-        return tuple(each.without_bytecode().moved(bundle.directory, here) for each in sets)
+        return _moved(located_sets(config, bundle), bundle.directory, here)
 
     if not is_large(bundle.file_sets):
         return converted()
     key = "sets", digest_of(msgspec.msgpack.encode(bundle.file_sets)), bundle.directory, here
     return briefly(key, os.path.realpath(here), converted)
+
+
+def _moved(sets: Iterable[FileSet], there: str, here: str | Path) -> tuple[FileSet, ...]:
+    return tuple(each.without_bytecode().moved(there, here) for each in sets)
+
+
+def located_sets(config: Config, bundle: Bundle) -> tuple[FileSet, ...]:
+    """Return the sets of a stored bundle so that their contents can be read."""
+    body = bundle.body()
+    if body is None:
+        return bundle.file_sets
+    assert config.path is not None
+    return body.sets_at(os.path.realpath(Bodies(config.path).path_of(body.name)))
 
 
 @frozen

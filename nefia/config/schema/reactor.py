@@ -35,7 +35,7 @@ from nefia.config.schema.keys import (
     variant,
     whole_number,
 )
-from nefia.config.schema.service_base import ServiceBase, kind_of
+from nefia.config.schema.service_base import HEADER_NAME, ServiceBase, header_value, kind_of
 
 MAX_RULES = 100
 MAX_ACTIONS = 10
@@ -67,8 +67,7 @@ _OWN_HEADERS = (
     "Content-Length",
     "Transfer-Encoding",
 )
-_HEADER_NAME = re.compile(r"[\w!#$%&'*+.^`|~-]{1,128}", re.ASCII)
-HEADER_VALUE = re.compile(r"[ -~]{1,8192}")
+
 """Header names and values follow RFC 9110, section 5."""
 
 SEVERITIES = ("debug", "info", "warning", "error", "critical")
@@ -211,17 +210,11 @@ def _webhook(raw: Scalar) -> str:
 
 def why_no_header(name: str) -> str | None:
     """Return why a webhook cannot send this header, as text that follows its location, or None."""
-    if not _HEADER_NAME.fullmatch(name):
+    if not HEADER_NAME.fullmatch(name):
         return "is not a header name; use letters, digits and hyphens"
     if name.lower() in map(str.lower, _OWN_HEADERS):
         return "is a header that nefia sets itself; leave it out"
     return None
-
-
-def _header_value(raw: Scalar) -> str:
-    if not isinstance(raw, str) or not HEADER_VALUE.fullmatch(raw.strip()):
-        raise InvalidValue("is not a header value; write one line of ASCII, in quotes")
-    return raw.strip()
 
 
 def websocket_url(raw: Scalar) -> str:
@@ -357,7 +350,7 @@ class AlertConfig:
     headers: tuple[tuple[str, str], ...] = field(
         default=(),
         metadata=described(
-            Pairs(Kind("text", _header_value), MAX_HEADERS),
+            Pairs(Kind("text", header_value), MAX_HEADERS),
             "",
             "Extra HTTP headers for the request.",
         ),

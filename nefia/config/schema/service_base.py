@@ -37,6 +37,7 @@ MAX_REQUIRED = 100
 SHORTEST = "10ms"
 LONGEST = "10m"
 MAX_CHECK_FAILURES = 100
+MAX_CHECK_HEADERS = 20
 MAX_WEIGHT = 253
 SET_BY_NEFIA = frozenset(
     f"NEFIA_{name}" for name in ("NODE_ID", "CLUSTER_ID", "ROLE", "TERM", "REASON", "SERVICE_RUN")
@@ -46,6 +47,14 @@ SCRATCH = ("/tmp", "/var/tmp", "/dev", "/proc", "/run", "/var/log", "/var/cache"
 """A confined command can write here too, since nobody expects these to survive a failover."""
 HIDDEN_FROM_DAEMON = ("/tmp", "/var/tmp")
 """Its unit has PrivateTmp=."""
+HEADER_NAME = re.compile(r"[\w!#$%&'*+.^`|~-]{1,128}", re.ASCII)
+HEADER_VALUE = re.compile(r"[ -~]{1,8192}")
+
+
+def header_value(raw: Scalar) -> str:
+    if not isinstance(raw, str) or not HEADER_VALUE.fullmatch(raw.strip()):
+        raise InvalidValue("is not a header value; write one line of ASCII, in quotes")
+    return raw.strip()
 
 
 def _url(raw: Scalar) -> str:
@@ -226,7 +235,18 @@ class ServiceBase:
     check_http: str | None = setting(
         _URL,
         "",
-        "A health check that passes if a GET of this URL returns a status from 200 to 399.",
+        "A health check that passes if a GET of this URL returns a status from 200 to 399. "
+        "In a [trial](../guides/health-checks.md#redirects), a redirect that changes only the "
+        "scheme or the host does not.",
+    )
+    check_headers: tuple[tuple[str, str], ...] = field(
+        default=(),
+        metadata=described(
+            Pairs(Kind("text", header_value, is_secret=True), MAX_CHECK_HEADERS),
+            "",
+            "HTTP headers for `check_http`, such as `Host` and `X-Forwarded-Proto`. Their values "
+            "are hidden like those of `env`.",
+        ),
     )
     check_interval: float = setting(_STOP, "2s", "The pause between two health checks.")
     check_timeout: float = setting(

@@ -30,6 +30,7 @@ from nefia.config.validation.services import (
     check_accounts,
     check_eligibility,
     check_environments,
+    check_headers,
     check_names,
     check_no_accounts,
     check_requires,
@@ -104,6 +105,7 @@ CHECKS: tuple[Check, ...] = (
     check_data,
     check_older_services,
     check_environments,
+    check_headers,
     check_validators,
     check_systemd_run,
 )

@@ -1,10 +1,10 @@
 """Checks of the commands that have a `schedule`."""
 
 from collections.abc import Iterator
-from itertools import pairwise
 
 from attrs import fields
 
+from nefia.config.queue_worker import queues_in_command
 from nefia.config.schema.keys import values_of
 from nefia.config.schema.services import CommandConfig
 from nefia.config.schema.top_level import Config
@@ -53,8 +53,5 @@ def _used_queues(config: Config) -> Iterator[tuple[str, str]]:
         for key, value in values_of(service, prefix):
             if key.endswith(".queue"):
                 yield key, str(value)
-        if isinstance(service, CommandConfig) and service.is_queue_worker:
-            words = [part for word in service.run for part in word.split("=", 1)]
-            for option, value in pairwise(words):
-                if option == "--queue":
-                    yield f"{prefix}run", value
+        for value in queues_in_command(service):
+            yield f"{prefix}run", value

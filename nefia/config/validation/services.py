@@ -13,7 +13,7 @@ from attrs import fields
 from nefia.api.remarks.hooks import EnvFileWritable
 from nefia.base.container import is_container
 from nefia.config.environment import search_path
-from nefia.config.schema.service_base import SET_BY_NEFIA, ServiceBase
+from nefia.config.schema.service_base import HEADER_NAME, SET_BY_NEFIA, ServiceBase
 from nefia.config.schema.services import CommandConfig, ProgramBase
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.config.schema.top_level import Config
@@ -133,6 +133,17 @@ def check_validators(config: Config) -> Iterator[Finding]:
         if service.validate and not service.all_files:
             keys = (f"services[{number}].validate", f"services[{number}].files")
             yield Finding(keys, "has no effect without files; name the files that it checks")
+
+
+def check_headers(config: Config) -> Iterator[Finding]:
+    for number, service in enumerate(config.services):
+        key = f"services[{number}].check_headers"
+        if service.check_headers and not service.check_http:
+            yield Finding((key,), "has no effect without check_http; add that, or leave this out")
+        for name, _ in service.check_headers:
+            if not HEADER_NAME.fullmatch(name):
+                message = "is not a header name; use letters, digits and hyphens"
+                yield Finding((f"{key}.{name}",), message)
 
 
 def check_environments(config: Config) -> Iterator[Finding]:

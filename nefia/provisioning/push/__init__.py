@@ -13,8 +13,8 @@ insists. A rollback is a push of a kept bundle. Then (`sender`):
 4. **Install.** Each member sees the statement, fetches the bundle from any other if it lacks it,
    writes the files and reloads (`receiver`). Until then it starts no service. The leader first
    stops the services that restart for those files (`installer`).
-5. **Try.** The leader watches the services that the version has changed. If one fails, it commits
-   a rollback that the command has signed and had stored with the push (`trials`, `judge`).
+5. **Try.** The leader watches the changed services and their dependants (`planner`). If one fails,
+   it commits a rollback that the command has signed and stored with the push (`trials`, `judge`).
 
 Every member verifies the signature and the digest itself, at each step. `bundles` moves the files,
 `collector` fills the gaps in a server's history, and `messages` has the requests between members.

@@ -53,6 +53,9 @@ class Findings:
     attachments: tuple[Attachment, ...] = ()
     """Where the version's virtual IPs would be."""
     is_witness: bool = False
+    redirects: dict[str, str] = field(factory=dict)
+    """On the leader, the running services that only redirect the version's `check_http`, each with
+    the target (`services.checks.network.HttpAnswer`)."""
 
     def preview(self) -> list[str]:
         """Return all lines that the operator is shown."""

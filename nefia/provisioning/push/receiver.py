@@ -15,6 +15,7 @@ from typing import TypeAlias, assert_never
 
 import structlog
 import trio
+from attrs import evolve
 
 from nefia.api.remarks import Remark
 from nefia.api.status import ConfigVersions
@@ -55,6 +56,7 @@ from nefia.provisioning.push.messages import (
     Store,
 )
 from nefia.provisioning.push.requirements import (
+    redirects_of,
     require_accepted,
     why_new_units_cannot_run,
 )
@@ -268,7 +270,7 @@ class Receiver:
     ) -> None:
         now_s = int(self._outside.utc().timestamp())
         history = self.bundles.history()
-        last_good = self._node().machine.trials.last_good(before=statement.version)
+        needed = self._node().machine.trials.worth_keeping()
         on_disk = self.bundles.on_disk
         files = await on_disk(self._amended_files, data)
         if files is None:
@@ -281,11 +283,11 @@ class Receiver:
                 return
             if not await self._reload(release):
                 raise InvalidConfiguration("nefia.yaml was not reloaded; run nefia config check")
-            await on_disk(history.prune, last_good)
+            await on_disk(history.prune, needed)
             await self.note_reload(is_pushed=True)
         else:
             await on_disk(amendments.install, self._config(), history, statement, files, now_s)
-            await on_disk(history.prune, last_good)
+            await on_disk(history.prune, needed)
             release()
             await self._reread(files)
             await on_disk(self.loaded.note_amendment, self._config(), files)
@@ -353,7 +355,9 @@ class Receiver:
             raise InvalidConfiguration(why)
         if found.plan.file_sets:
             await self._outside.in_thread(writer.check, config, node.cluster_id, statement, data)
-        return found.findings
+        return evolve(
+            found.findings, redirects=await redirects_of(self._outside, node, found.pushed)
+        )
 
     async def _review_fallback(self, statement: Statement) -> Findings:
         data = await self._obtain(version_of(statement))

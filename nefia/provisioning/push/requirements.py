@@ -8,11 +8,13 @@ import os
 from collections.abc import Container, Iterable, Mapping, Sequence
 from pathlib import Path
 
+import trio
 from attrs import evolve
 
 from nefia.api.remarks import Fault
 from nefia.api.remarks.data import DataLeft
 from nefia.base.errors import Conflict
+from nefia.base.feature_levels import LEVEL_OF_0_12
 from nefia.base.text import listed
 from nefia.config import Config
 from nefia.config.data_places import Place, layout_of
@@ -25,12 +27,17 @@ from nefia.config.validation.ownership import check_ownership
 from nefia.node.monitors.virtual_ip_networks import misplaced
 from nefia.node.node import Node
 from nefia.node.placement.member_health import Attachment
+from nefia.provisioning.clocks_and_io import Surroundings
 from nefia.services import machine_faults
+from nefia.services.checks import network
 from nefia.services.systemd_units import why_cannot_run
 from nefia.services.virtual_ip import placement
 from nefia.services.virtual_ip.interfaces import missing_interfaces
 from nefia.state.cluster.data import Layout, left_behind, record_of
 from nefia.state.queue.facts import is_scheduled
+
+REDIRECT_SECONDS = 2.0
+"""How long a push waits for a running service to answer its new check."""
 
 
 def new_obstacles(
@@ -142,3 +149,25 @@ def require_free_queues(node: Node, drafted: Draft) -> None:
 
 def _units_of(config: Config) -> set[str]:
     return {unit for service in config.services for unit in service.units}
+
+
+async def redirects_of(outside: Surroundings, node: Node, pushed: Config) -> dict[str, str]:
+    """Send the pushed `check_http` of each service that runs here, and return its redirects.
+
+    Below feature level 13 there are none, since no push could add `check_headers`.
+    """
+    found: dict[str, str] = {}
+
+    async def ask(name: str, url: str, headers: Iterable[tuple[str, str]]) -> None:
+        if location := (await network.check_http(url, headers)).redirect:
+            found[name] = location
+
+    if node.replica.feature_level < LEVEL_OF_0_12:
+        return found
+    running = {each.name for each in node.services.status() if each.state == "running"}
+    with outside.move_on_after(REDIRECT_SECONDS):
+        async with trio.open_nursery() as nursery:
+            for each in pushed.services:
+                if each.check_http and each.name in running:
+                    nursery.start_soon(ask, each.name, each.check_http, each.check_headers)
+    return found

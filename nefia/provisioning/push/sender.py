@@ -16,11 +16,11 @@ from functools import partial
 
 import structlog
 import trio
-from attrs import evolve
+from attrs import asdict, evolve
 from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
-from nefia.api.pushes import ConfigCheck, ConfigPush, ConfigTrials, PushChecked, Pushed, SignedFiles
+from nefia.api.pushes import ConfigCheck, ConfigPush, PushChecked, Pushed, SignedFiles
 from nefia.base import race
 from nefia.base.caller import caller_user, describe_caller, set_caller
 from nefia.base.errors import (
@@ -34,7 +34,6 @@ from nefia.base.errors import (
     Overloaded,
     PeerUnreachable,
 )
-from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.client.attempts import BETWEEN_LEADERS
 from nefia.config import Config
 from nefia.config.push import uncopied
@@ -55,6 +54,7 @@ from nefia.provisioning.push.messages import (
     Review,
     Store,
 )
+from nefia.provisioning.push.planner import TrialPlanner
 from nefia.provisioning.push.receiver import AWAIT_SECONDS, VALIDATION_SECONDS, Receiver, version_of
 from nefia.provisioning.push.requirements import (
     require_accepted,
@@ -63,10 +63,11 @@ from nefia.provisioning.push.requirements import (
     require_one_link,
 )
 from nefia.provisioning.statements import Statements
+from nefia.services.checks.network import redirected
 from nefia.state.cluster.statements import decode_statement, decode_submission, encode_submission
-from nefia.state.commands import BeginTrial, PutStatement
-from nefia.state.records import MAX_TRIED_SERVICES, Fallback, Statement
-from nefia.state.records.trials import OPEN
+from nefia.state.commands import BeginTrial
+from nefia.state.records import Fallback, ServiceChange, Statement
+from nefia.state.records.trials import MAX_NAMED_FILES, trial_text
 
 STEP_SECONDS = AWAIT_SECONDS + 5.0
 """How long a member may take for one request, and the cluster to elect a leader for the commit."""
@@ -103,6 +104,7 @@ class Sender:
         self._statements = statements
         self._receiver = receiver
         self._bundles = receiver.bundles
+        self._planner = TrialPlanner(outside, config, node, receiver.bundles)
         self._one_push = trio.Lock()
         self._interrupted = trio.Event()
 
@@ -113,6 +115,7 @@ class Sender:
         await self._require_ready()
         async with self._one_push:
             await self._receiver.verify(statement, is_check=True)
+            await self._planner.catch_up()
             # It is chosen first, so that a push which arrives during the check causes a conflict.
             version = self._statements.next_version(KIND)
             drafted = await self._draft(statement, source)
@@ -145,11 +148,13 @@ class Sender:
             _require_nothing_undone(findings)
         if not (source.force or source.rollback_of):
             await self._bundles.on_disk(_require_deleted_everywhere, findings)
+            _require_checks_to_arrive(findings, drafted.services)
         changes = {name: each.preview() for name, each in findings.items()}
         unequal = uncopied.differing([each.uncopied for each in findings.values()])
         absent = [name for name, each in answers.items() if isinstance(each, NefiaError)]
         is_same = drafted.changes == [] and not any(changes.values())
-        is_retry = is_same and await self._has_failed()  # The cause may be gone by now.
+        # The cause of a failure may be gone by now.
+        is_retry = is_same and bool(self._node().machine.trials.failures)
         is_needless = is_same and not is_retry and await self._is_confirmed(version - 1, absent)
         if not is_needless:
             self._require_majority(answers)
@@ -157,23 +162,11 @@ class Sender:
             require_free_queues(self._node(), drafted)
         if not (source.rollback_of or source.is_staged):  # This node has the new files already.
             changes[self._node().node_id] = drafted.changes or []
-        return PushChecked(version, changes, absent, is_needless, unequal)
-
-    async def _has_failed(self) -> bool:
-        """Return whether the newest version has failed its trial.
-
-        A command learns the verdict from the leader, so a script's next push can reach a follower
-        before the verdict does.
-        """
-        trial = self._node().machine.trials.current
-        if trial is None:
-            return False
-        if trial.state in OPEN:
-            with suppress(NefiaError):  # This node leads, or the command awaits the verdict.
-                known = await self._node().forwarder.ask_leader(ConfigTrials())
-                states = {each.version: each.state for each in known.trials}
-                return states.get(trial.version) == "failed"
-        return trial.state == "failed"
+        checked = PushChecked(version, changes, absent, is_needless, unequal)
+        if is_needless:
+            return checked
+        forecast = await self._planner.forecast(drafted.data, drafted.services, version)
+        return replace(checked, **asdict(forecast))
 
     async def _is_confirmed(self, number: int, absent: Sequence[str]) -> bool:
         """Return whether all members but the absent ones run this version."""
@@ -227,10 +220,11 @@ class Sender:
             trial = replace(
                 BeginTrial.of(statement),
                 services=tuple(sorted(drafted.services)),
-                fallback=await self._keep_fallback(request, source, version.number + 1),
+                fallback=await self._keep_fallback(request, source, drafted, version.number + 1),
                 stays_because=request.stays_because,
                 no_revert=request.no_revert,
                 migrating=self._migrating(source, drafted),
+                is_rollback=bool(source.rollback_of),
             )
             trial.check()
             try:
@@ -256,7 +250,7 @@ class Sender:
         return drafted.migrating
 
     async def _keep_fallback(
-        self, request: ConfigPush, source: Source, number: int
+        self, request: ConfigPush, source: Source, drafted: Draft, number: int
     ) -> Fallback | None:
         """Pack and store the rollback that the command has signed too. Raises NefiaError."""
         if not request.fallback:
@@ -267,9 +261,17 @@ class Sender:
         await self._receiver.verify(signed, is_check=False)
         source = evolve(source, rollback_of=str(request.fallback_to))
         arguments = self._config(), self._node().node_id, self._bundles.history(), source
-        data = await self._bundles.on_disk(draft_fallback, *arguments, signed.body)
+        back, data = await self._bundles.on_disk(
+            draft_fallback, *arguments, drafted.data, signed.body
+        )
         await self._bundles.on_disk(self._bundles.store.keep, version_of(signed), data)
-        return Fallback.of(request.fallback_to, signed)
+        return replace(
+            Fallback.of(request.fallback_to, signed),
+            changes=tuple(
+                ServiceChange(it, keeps_variables=True) for it in back.keeps_variables_of
+            ),
+            private_files=tuple(map(trial_text, back.private_files[:MAX_NAMED_FILES])),
+        )
 
     async def why_not_back(self, fallback: Statement) -> str:
         """On the leader, return why a rollback to `fallback` would be refused now, or "".
@@ -279,11 +281,11 @@ class Sender:
         answers = await self._review(Review(fallback, is_fallback=True), STEP_SECONDS)
         own = answers.get(self._node().node_id)
         if isinstance(own, NefiaError):
-            return f"a rollback would be refused: {own.message}"
+            return own.message
         try:
             _require_nothing_undone(_with_files(answers))
         except Conflict as refusal:
-            return f"a rollback would need --force: {refusal.message}"
+            return f"without --force, {refusal.message}"
         return ""
 
     async def run(self) -> None:
@@ -329,11 +331,10 @@ class Sender:
             await self._store(trial.fallback.after(trial.version), stored, seconds)
         _log.info("push_stored", version=trial.version, members=[*stored])
         # A server may have loaded something else than the version in force, or have a new image.
-        changed = {*trial.services, *(name for each in stored.values() for name in each.lines)}
-        trial = replace(trial, services=tuple(sorted(changed))[:MAX_TRIED_SERVICES])
-        is_tried = self._node().replica.feature_level >= TRIALS_LEVEL
-        await self._commit(trial if is_tried else PutStatement.of(trial.statement))
-        return Pushed(trial.version, [], {}, services=[*trial.services], is_tried=is_tried)
+        reloaded = {name for each in stored.values() for name in each.lines}
+        trial = await self._planner.completed(trial, reloaded)
+        await self._commit(trial)
+        return Pushed(trial.version, [], {}, services=[*trial.services])
 
     async def _store(
         self, statement: Statement, members: Container[str], seconds: float
@@ -346,7 +347,7 @@ class Sender:
         self._require_majority(answers)
         return _with_files(answers)
 
-    async def _commit(self, command: BeginTrial | PutStatement) -> None:
+    async def _commit(self, command: BeginTrial) -> None:
         deadline = self._outside.clock.now() + STEP_SECONDS
         while True:
             try:
@@ -480,6 +481,17 @@ def _require_nothing_undone(findings: Mapping[str, Findings]) -> None:
             hint="move a service's data out of its files:, and push an edit from the server that "
             "has it. To discard these changes, add --force to nefia config push or rollback",
         )
+
+
+def _require_checks_to_arrive(findings: Mapping[str, Findings], changed: Container[str]) -> None:
+    """Raise Conflict if a changed service would fail its trial by a redirect that it sends now."""
+    for each in findings.values():
+        for name, location in each.redirects.items():
+            if name in changed:
+                raise Conflict(
+                    f"{name} would fail its trial, since {redirected(location)}",
+                    hint="if this push itself ends that redirect, add --force",
+                )
 
 
 def _require_deleted_everywhere(findings: Mapping[str, Findings]) -> None:

@@ -4,30 +4,33 @@ The trial is in the replicated state (`state.cluster.trials`), so it needs no co
 it, and the next leader takes it over. `judge` has the rule for the verdict.
 
 Going back is a rollback that the operator has signed beforehand. It must do no harm. The command
-has signed none if a secret differs (`config.push.fallback`). What can only be known later is
+has signed none if a secret would return (`config.push.fallback`). What can only be known later is
 checked here: whether a `before_start` has begun, and whether a rollback would need `--force` now.
 
-The trial's record also says whose `migrate` is due, which the supervisor asks before each start.
+The supervisor asks this module whether a failure is a version's, and whose `migrate` is due.
 """
 
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 
 import structlog
 import trio
+from attrs import evolve
 
 from nefia.admin.actions.action import performs
-from nefia.api.pushes import ConfigTrials, Trials, VersionTrial
+from nefia.api.pushes import ConfigTrials, Stays, Trials, VersionTrial
 from nefia.api.remarks import Remark
 from nefia.api.remarks.trials import VersionFailed, VersionReverted
 from nefia.base.errors import NefiaError
-from nefia.base.text import listed
+from nefia.config import Config
+from nefia.config.queue_worker import queues_judged_by_tasks
 from nefia.node.node import Node
 from nefia.provisioning.clocks_and_io import Surroundings
-from nefia.provisioning.push.judge import Judge, Verdict
+from nefia.provisioning.push.judge import Coverage, Judge, Verdict, why_tasks_fail
 from nefia.provisioning.push.receiver import Receiver
 from nefia.provisioning.push.sender import Sender
+from nefia.services.checks.network import redirected
 from nefia.services.interface import NO_VERSION, Supervisable, VersionSource
 from nefia.state.cluster.placement import STOPPED
 from nefia.state.cluster.trials import TrialTable
@@ -46,10 +49,21 @@ class TrialKeeper(VersionSource):
 
     _node: Node
 
-    def __init__(self, outside: Surroundings, receiver: Receiver, sender: Sender) -> None:
+    def __init__(
+        self,
+        outside: Surroundings,
+        config: Callable[[], Config],
+        receiver: Receiver,
+        sender: Sender,
+    ) -> None:
         self._outside = outside
+        self._config = config
         self._receiver = receiver
         self._sender = sender
+        self._judges: dict[int, Judge] = {}
+        """The judge of the trial that is due, by its version."""
+        self._redirects: dict[str, str] = {}
+        """Where the last check of each service was sent on to, if that was only its own path."""
 
     def attach(self, node: Node) -> None:
         self._node = node
@@ -64,10 +78,14 @@ class TrialKeeper(VersionSource):
 
     async def _lead(self) -> None:
         """Bring each trial to its end, until cancelled."""
+        self._judges = {}
         while True:
             trial = await self._next_trial()
-            if verdict := await self._watch(trial):
-                await self._conclude(trial.version, verdict)
+            try:
+                if verdict := await self._watch(trial):
+                    await self._conclude(trial.version, verdict)
+            finally:
+                self._judges.pop(trial.version, None)
 
     async def _next_trial(self) -> Trial:
         replica = self._node.replica
@@ -99,37 +117,76 @@ class TrialKeeper(VersionSource):
         trial = self._due()
         return trial if trial and trial.version == version else None
 
+    def _judge_of(self, trial: Trial) -> Judge:
+        """A service may fail before the leader's task has looked at the trial."""
+        if trial.version not in self._judges:
+            self._judges = {trial.version: Judge(Coverage.of(trial, self._table.unproven))}
+        return self._judges[trial.version]
+
     async def _watch(self, trial: Trial) -> Verdict | None:
         """Return the verdict, or None if another version has come first."""
-        verdict = await self._judge(trial)
+        judge = self._judge_of(trial)
+        verdict = await self._await_verdict(trial, judge)
         if verdict and not verdict.error and self._restart_unmigrated():
-            verdict = await self._judge(trial)
-        is_good = verdict and not verdict.error and not trial.replaces
-        if is_good and await self._node.services.try_stops(trial.pending):
-            verdict = await self._judge(trial)
+            verdict = await self._await_verdict(trial, judge)
+        is_good = verdict and not verdict.error
+        if is_good and await self._node.services.try_stops(judge.coverage.changed):
+            verdict = await self._await_verdict(trial, judge)
         return verdict
 
-    async def _judge(self, trial: Trial) -> Verdict | None:
+    async def _await_verdict(self, trial: Trial, judge: Judge) -> Verdict | None:
         """A version is good only once its services pass one more check.
 
         By default, a server that stops answering has failed only after 12 s, and with a longer
         `check_interval` it may not have been asked at all.
         """
-        judge = Judge(trial.pending, is_way_back=bool(trial.replaces))
         services = self._node.services
         steady_at = math.inf
         while self._if_due(trial.version):
             verdict = self._look(judge, trial.version)
             if verdict is None:
                 steady_at = math.inf
+                for name in judge.coverage.awaited:  # This repeats a failed check sooner.
+                    services.has_passed_check(name, -math.inf)
             elif verdict.error:
                 return verdict
             else:
                 steady_at = min(steady_at, self._outside.clock.now())
-                if all(services.has_passed_check(name, steady_at) for name in trial.pending):
-                    return verdict
+                names = (*judge.coverage.awaited, *verdict.recovered)
+                has_passed = [services.has_passed_check(name, steady_at) for name in names]
+                if all(has_passed):
+                    return self._with_evidence(trial, judge, verdict)
             await self._outside.sleep(LOOK_SECONDS)
         return None
+
+    def _with_evidence(self, trial: Trial, judge: Judge, verdict: Verdict) -> Verdict:
+        """Fail a version whose services run, if nefia knows that they do not do their work."""
+        if trial.unproven is None:  # Below feature level 13, no push can add `check_headers`.
+            return verdict
+        faults = {}
+        for name in sorted({*judge.coverage.changed, *verdict.recovered} - {*verdict.stopped}):
+            # A worker that has failed with an earlier version has failed its tasks since then.
+            since_ms = 0 if name in verdict.recovered else trial.pushed_ms
+            if fault := self._unreached(trial, name) or self._failing_tasks(name, since_ms):
+                faults[name] = fault
+        errors = [f"{name}: {it}" for name, it in faults.items() if name not in verdict.recovered]
+        recovered = tuple(name for name in verdict.recovered if name not in faults)
+        return evolve(verdict, error="; ".join(errors), recovered=recovered)
+
+    def _unreached(self, trial: Trial, name: str) -> str:
+        """The files of a rollback may be older than `check_headers`."""
+        location = self._redirects.get(name)
+        return redirected(location) if location and not trial.is_rollback else ""
+
+    def _failing_tasks(self, name: str, since_ms: int) -> str:
+        node = self._node
+        started = self._outside.clock.now() - node.services.running_seconds(name)
+        started_ms = node.replica.cluster_ms(started)
+        workers = (each for each in self._config().services if each.name == name)
+        for queue in (queue for each in workers for queue in queues_judged_by_tasks(each)):
+            if why := why_tasks_fail(queue, node.machine.streak_of(queue), since_ms, started_ms):
+                return why
+        return ""
 
     def _restart_unmigrated(self) -> bool:
         """Restart the services that run without their migration, and return whether there are any.
@@ -149,15 +206,20 @@ class TrialKeeper(VersionSource):
         node = self._node
         receiver = self._receiver
         now = self._outside.clock.now()
+        if not node.may_lead:  # It has no files, and no services that could fail.
+            return judge.wait(now, paused_by=f"{node.node_id} leads, and is a witness")
         if receiver.is_installing and not receiver.problem:
-            return judge.wait(now, stalled_by="")
-        # A witness may lead for a moment. It has no files, and no services that could fail.
-        if receiver.in_force.number != version or receiver.why_behind():
+            judge.see_installation(node.services.status(), now)
+            return None
+        if not self._has_installed(version):
             why = receiver.why_not_installed()
             return judge.wait(now, stalled_by=f"{node.node_id} has not installed it: {why}")
         if not node.services.has_tenure:
-            return judge.wait(now, stalled_by=f"{node.node_id} leads, but may run no service")
+            return judge.wait(now, paused_by=f"{node.node_id} leads, but may run no service")
         return judge.see(node.services.status(), now)
+
+    def _has_installed(self, version: int) -> bool:
+        return self._receiver.in_force.number == version and not self._receiver.why_behind()
 
     async def _conclude(self, version: int, verdict: Verdict) -> None:
         """Commit the verdict. A `before_start` may get ahead of it, so each attempt asks anew."""
@@ -165,7 +227,10 @@ class TrialKeeper(VersionSource):
         while trial := self._if_due(version):
             with suppress(NefiaError):
                 stays_because = trial_text(await self._why_it_stays(trial)) if error else ""
-                end = EndTrial(version, error, stays_because, verdict.stopped, verdict.has_run)
+                recovered = verdict.recovered if trial.unproven is not None else ()
+                end = EndTrial(
+                    version, error, stays_because, verdict.stopped, verdict.has_run, recovered
+                )
                 if not isinstance(await self._node.replica.change(end), Refusal):
                     _log_verdict(end)
                     return
@@ -173,13 +238,46 @@ class TrialKeeper(VersionSource):
 
     async def _why_it_stays(self, trial: Trial) -> str:
         """Return why going back from a failed version could do harm, or ""."""
-        if trial.replaces:
-            return f"it is itself the way back from version {trial.replaces}"
-        if trial.fallback is None:
-            return trial.stays_because or "its push has named no version to go back to"
-        if barrier := self._table.barrier(trial.fallback.to):
-            return _in_words(barrier)
-        return await self._sender.why_not_back(trial.fallback.after(trial.version))
+        if why := self._table.why_not_back(trial):
+            return why
+        assert trial.fallback is not None
+        refusal = await self._sender.why_not_back(trial.fallback.after(trial.version))
+        return refusal and Stays.REFUSED.clause(trial.fallback.to, refusal=refusal)
+
+    # A service's failures and checks.
+
+    def takes_blame(self, name: str, error: str, *, is_replaced: bool, has_run: bool) -> bool:
+        trial = self._due()
+        if trial:
+            judge = self._judge_of(trial)
+            if is_replaced or not self._has_installed(trial.version):
+                # The version before has failed, and this one is about to take its place.
+                if name in judge.coverage.awaited - judge.coverage.dependants:
+                    return True
+            else:
+                judge.note_failure(name, error)
+                if name in judge.coverage.awaited:
+                    return judge.coverage.blames(name)
+        # A failed version may have to stay, and would fail on the next node too. A move would also
+        # end the later services that still run here, since there they would wait for this one.
+        unproven = self._table.find_unproven(name)
+        return bool(unproven and (unproven.changed_in or unproven.failed_in) and not has_run)
+
+    async def until_judged(self, name: str) -> None:
+        """A retry would run a failed `migrate` again, and would only delay the way back."""
+        while any(judge.has_failed_by(name) for judge in self._judges.values()):
+            await self._outside.sleep(LOOK_SECONDS)
+
+    def excuses_check(self, name: str, since: float, *, is_start: bool = False) -> bool:
+        trial = self._due()
+        if trial is None or not self._judge_of(trial).excuses_check(name, since):
+            return False
+        if is_start:
+            self._judge_of(trial).note_excused_start(name)
+        return True
+
+    def note_redirect(self, name: str, location: str) -> None:
+        self._redirects[name] = location
 
     # The start of a service.
 
@@ -189,10 +287,13 @@ class TrialKeeper(VersionSource):
             return NO_VERSION
         return trial.version if name in trial.unmigrated else None
 
-    async def note_migration(self, name: str, version: int) -> bool:
+    async def note_migration(self, name: str, version: int, *, only_begins: bool = False) -> bool:
+        trial = self._table.current
+        if only_begins and not (trial and any(it.service == name for it in trial.last_migrations)):
+            return True  # The last migration had this code too.
         while version != NO_VERSION:
             try:
-                outcome = await self._node.replica.change(NoteMigration(version, name))
+                outcome = await self._node.replica.change(NoteMigration(version, name, only_begins))
             except NefiaError:
                 await self._outside.sleep(RETRY_SECONDS)
             else:
@@ -200,7 +301,10 @@ class TrialKeeper(VersionSource):
         return self._table.current is None
 
     def is_changed(self, name: str) -> bool:
-        return self._table.current is None or self._table.is_unproven(name)
+        trial = self._table.current
+        if unproven := self._table.find_unproven(name):
+            return unproven.changed_in > 0
+        return trial is None or (trial.state == "on_trial" and name in trial.services)
 
     async def clearance(self, service: Supervisable) -> str:
         """Record that an unproven `before_start` is about to run. Return why it must not, or "".
@@ -214,7 +318,8 @@ class TrialKeeper(VersionSource):
             trial = self._table.current
             if trial is None or service.name in trial.prepared:
                 return ""
-            if not self._table.is_unproven(service.name):
+            unproven = self._table.find_unproven(service.name)
+            if unproven is None or not unproven.changed_in:
                 return ""
             try:
                 await self._node.replica.change(NotePreparation(trial.version, service.name))
@@ -228,32 +333,42 @@ class TrialKeeper(VersionSource):
     async def trials(self, request: ConfigTrials) -> Trials:
         if request.consistency == "linearizable":
             await self._node.replica.read()
-        due = self._due()
-        return Trials([_shown(each, is_due=each is due) for each in self._table.in_order()])
+        table = self._table
+        return Trials([*map(self._shown, table.in_order())], last_good=table.last_good())
+
+    def _shown(self, trial: Trial) -> VersionTrial:
+        shown = VersionTrial(trial.version, trial.state, [*trial.services], trial.error)
+        if trial is self._due():
+            judge = self._judges.get(trial.version)
+            shown.state = "on_trial"
+            shown.paused_because = judge.paused_because if judge else ""
+            return shown
+        shown.stopped = [*trial.stopped]
+        shown.still_failed = {
+            each.service: each.failed_in
+            for each in trial.unproven or ()
+            if each.failed_in not in (0, trial.version)
+        }
+        if trial.state == "failed":
+            shown.stays_because = trial.stays_because
+        if trial.state == "failed" and trial.fallback and not trial.stays_because:
+            shown.reverted_to = trial.fallback.to
+            shown.kept_variables = [*trial.fallback.keeps_variables_of]
+            shown.restored_private_files = [*trial.fallback.private_files]
+        return shown
 
     def _remarks(self) -> Iterator[Remark]:
-        trial = self._table.current
-        if trial and trial.state == "failed":
-            yield VersionFailed(trial.version, trial.error, trial.stays_because)
-        elif trial and (failed := self._table.records.get(trial.replaces)) and failed.fallback:
-            yield VersionReverted(failed.version, failed.fallback.to, failed.error)
-
-
-def _in_words(barrier: Trial) -> str:
-    if barrier.prepared:
-        return (
-            f"before_start of {listed(barrier.prepared)} has begun with version {barrier.version}, "
-            "and may have changed a database; put a migration into migrate instead"
-        )
-    if barrier.no_revert:
-        return f"version {barrier.version} was pushed with --no-revert"
-    if barrier.stopped:
-        return f"going back would also undo what has passed of version {barrier.version}"
-    return f"going back would also undo version {barrier.version}, which has passed meanwhile"
+        table = self._table
+        for each in table.failures:
+            yield VersionFailed(each.version, each.error, each.stays_because)
+        trial = table.current
+        failed = table.records.get(trial.replaces) if trial and trial.state != "failed" else None
+        if failed and (fallback := failed.fallback):
+            yield VersionReverted(failed.version, fallback.to, failed.error, fallback.private_files)
 
 
 def _log_verdict(end: EndTrial) -> None:
-    if end.stopped:
+    if end.stopped and not end.error:
         _log.warning("version_untried", version=end.version, services=end.stopped)
     elif not end.error:
         _log.info("version_good", version=end.version)
@@ -263,16 +378,3 @@ def _log_verdict(end: EndTrial) -> None:
         )
     else:
         _log.warning("version_reverted", version=end.version, error=end.error)
-
-
-def _shown(trial: Trial, *, is_due: bool) -> VersionTrial:
-    has_gone_back = trial.state == "failed" and not trial.stays_because
-    return VersionTrial(
-        version=trial.version,
-        state="on_trial" if is_due else trial.state,
-        services=[*trial.services],
-        error=trial.error,
-        stays_because=trial.stays_because if trial.state == "failed" else "",
-        reverted_to=trial.fallback.to if trial.fallback and has_gone_back else None,
-        stopped=[] if is_due else [*trial.stopped],
-    )

@@ -11,7 +11,7 @@ from functools import partial
 import trio
 from attrs import define, field
 
-from nefia.base.clock import NodeClock
+from nefia.base.clock import NodeClock, sleep
 from nefia.config.schema.service_base import ServiceBase
 from nefia.guard import NODE_ID
 from nefia.services.checks.client import Checks
@@ -21,6 +21,9 @@ from nefia.services.interface import DataSource, HealthSource, Supervisable, Ten
 from nefia.services.kinds import kind_of
 from nefia.services.links import Links
 from nefia.services.virtual_ip.conflict_monitor import AddressMonitor
+
+RECHECK_SECONDS = 2.0
+"""How soon a trial repeats a failed check, whatever the `check_interval`."""
 
 
 @define
@@ -86,10 +89,20 @@ class Health(HealthSource):
 
     async def _ask(self, config: ServiceBase, name: str, environment: dict[str, str]) -> str:
         """Run the checks `name`, `name_tcp` and `name_http`. Return the first error."""
+
+        async def ask_http(url: str) -> str:
+            if name == "can_run":
+                return (await check_http(url)).error
+            answer = await check_http(url, config.check_headers)
+            self.versions.note_redirect(config.name, answer.redirect)
+            return answer.error
+
+        if name == "check" and config.check_http is None:
+            self.versions.note_redirect(config.name, "")
         return (
             await self._run(config, name, getattr(config, name), config.check_timeout, environment)
             or await self._connect(check_tcp, getattr(config, f"{name}_tcp"), config)
-            or await self._connect(check_http, getattr(config, f"{name}_http"), config)
+            or await self._connect(ask_http, getattr(config, f"{name}_http"), config)
         )
 
     async def _connect(
@@ -128,7 +141,7 @@ class Health(HealthSource):
 
     def has_passed_since(self, name: str, since: float) -> bool:
         checking = self._checking.get(name)
-        if checking is None or checking.passed_at >= since:
+        if checking is None or (checking.passed_at >= since and not checking.error):
             return True
         checking.is_wanted_now.set()
         return False
@@ -171,21 +184,28 @@ class Health(HealthSource):
                 del self._checking[config.name]
 
     async def _keep_checking(self, config: ServiceBase, tenure: Tenure, checking: _Checking) -> str:
+        """A trial may ask for further checks. Their failures do not count, since the service gets
+        all its time to recover."""
         failed_at: list[float] = []
+        due_at = self._clock.now() + config.check_interval
         while True:
             checking.is_wanted_now = trio.Event()
-            with self._clock.deadline_scope(self._clock.now() + config.check_interval):
-                if failed_at:  # The service gets all its time to recover.
-                    await trio.sleep_forever()
+            with self._clock.deadline_scope(due_at) as regular:
+                if checking.error:
+                    await sleep(self._clock, RECHECK_SECONDS)
                 await checking.is_wanted_now.wait()
             asked_at = self._clock.now()
             error = await self._ask(config, "check", tenure.environment("leader", config))
             checking.error = error
+            if regular.cancelled_caught:
+                due_at = self._clock.now() + config.check_interval
             if not error:
                 checking.passed_at = asked_at
                 failed_at.clear()
-                continue
-            failed_at.append(asked_at)
+            elif self.versions.excuses_check(config.name, asked_at):
+                failed_at.clear()
+            elif regular.cancelled_caught:
+                failed_at.append(asked_at)
             if len(failed_at) >= config.check_failures:
                 if config.is_vital:
                     self.note_outage(failed_at[0])

@@ -1,7 +1,11 @@
 """Commands about the trial of a pushed version (`state.cluster.trials`)."""
 
+from typing import Annotated
+
 from nefia.state.commands.command import Command
-from nefia.state.records import Fallback, Statement, Trial
+from nefia.state.levels import Since
+from nefia.state.records import Fallback, ServiceChange, Statement, Trial
+from nefia.state.records.trials import check_each
 
 
 class BeginTrial(Command, frozen=True, tag=140):
@@ -18,12 +22,18 @@ class BeginTrial(Command, frozen=True, tag=140):
     digest: bytes
     signature: bytes
     services: tuple[str, ...] = ()
+    """The services that differ from the version before."""
     fallback: Fallback | None = None
     stays_because: str = ""
     no_revert: bool = False
     migrating: tuple[str, ...] = ()
     """The services with `migrate`, changed or not. A rollback names those that its version has
     left `unmigrated`."""
+    changes: Annotated[tuple[ServiceChange, ...] | None, Since(13)] = None
+    """One for each of `services`. With None, the rules of feature level 12 apply."""
+    dependants: Annotated[tuple[str, ...], Since(13)] = ()
+    """The other services that run, and that need a service on trial or restart with one."""
+    is_rollback: Annotated[bool, Since(13)] = False
 
     @classmethod
     def of(cls, signed: Statement) -> BeginTrial:
@@ -42,11 +52,14 @@ class BeginTrial(Command, frozen=True, tag=140):
             stays_because=self.stays_because,
             no_revert=self.no_revert,
             unmigrated=self.migrating,
+            is_rollback=self.is_rollback,
         )
 
     def check(self) -> None:
         self.statement.check()
         self.trial.check()
+        check_each(self.changes or ())
+        Trial(self.version, self.dependants).check()
 
 
 class NotePreparation(Command, frozen=True, tag=141):
@@ -77,11 +90,14 @@ class EndTrial(Command, frozen=True, tag=142):
     stays_because: str = ""
     stopped: tuple[str, ...] = ()
     has_run: bool = False
+    recovered: Annotated[tuple[str, ...], Since(13)] = ()
+    """The services that had failed with an earlier version, and have now passed."""
 
     def check(self) -> None:
         Trial(
             self.version, self.stopped, error=self.error, stays_because=self.stays_because
         ).check()
+        Trial(self.version, self.recovered).check()
 
 
 class NoteMigration(Command, frozen=True, tag=143):
@@ -92,6 +108,8 @@ class NoteMigration(Command, frozen=True, tag=143):
 
     version: int
     service: str
+    only_begins: Annotated[bool, Since(13)] = False
+    """The program is about to run. From then on the data may be too new for older code."""
 
     def check(self) -> None:
         Trial(self.version, (self.service,)).check()
