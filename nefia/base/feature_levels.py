@@ -32,12 +32,15 @@ HOW_TO_UPGRADE = (
     "upgrade all members to nefia 0.11.0 first, one release at a time; or stop nefia on all "
     "members, upgrade them, and start them again"
 )
+BEFORE_UPGRADE = "Before the upgrade:"
+"""Begins each note of `config check` on a step that only the operator can judge. The scripts that
+upgrade look for it in the output, and stop until they get `--yes`."""
 
 SAFE_DEFAULTS_LEVEL = 11
 """An entry follows the rules of 0.10.0, which refuse what 0.9.0 warned of."""
 
 TRIALS_LEVEL = 12
-"""A member knows the keys, commands and rules of 0.11.0, such as the trial of a pushed version."""
+"""An entry follows the rules of 0.11.0, such as those for a bounded and ordered queue."""
 
 LEVEL_OF_0_12 = 13
 """A member knows the keys, commands and rules of 0.12.0."""

@@ -32,9 +32,7 @@ from nefia.client.attempts import BETWEEN_LEADERS, RETRY_SECONDS, Attempts, paus
 from nefia.client.state_dir import socket_for_client
 lazy from nefia.api.cluster import GetStatus, Init, Via
 lazy from nefia.api.remarks import MachineFault, declaration_of
-lazy from nefia.cli.old_cluster import judged
 lazy from nefia.config import Config, load
-lazy from nefia.config.validation.findings import Check
 
 SLOW_SECONDS = 150.0
 """The timeout for a slow action. It exceeds the leader's own for adding a node."""
@@ -93,11 +91,11 @@ class Setup:
         """Return the admin socket's path. Raises InvalidConfiguration and Permission."""
         return self.socket or socket_for_client(state_dir=self.state_dir, config=self.config)
 
-    def load(self, *further_checks: Check) -> Config:
+    def load(self) -> Config:
         """Load and validate nefia.yaml. Raises InvalidConfiguration and Permission."""
-        return self.load_from(require_config(self.config, os.environ), *further_checks)
+        return self.load_from(require_config(self.config, os.environ))
 
-    def load_from(self, path: Path, *further_checks: Check) -> Config:
+    def load_from(self, path: Path) -> Config:
         """Like `load`, for the file at `path`."""
         is_root = os.geteuid() == 0
         return load(
@@ -105,7 +103,6 @@ class Setup:
             state_dir=self.state_dir,
             environ=os.environ,
             is_root=is_root,
-            further_checks=further_checks,
         )
 
     def load_cluster(self) -> Config:
@@ -125,8 +122,6 @@ class Setup:
         A follower forwards what needs the leader, but a change of the members only with `forward`.
         A change carries a request id, which makes a retry safe.
         """
-        if hasattr(request, "accept"):
-            request = judged(self, request)
         is_slow = request.is_slow and self.timeout is None
         slow_seconds = SLOW_SECONDS + request.leader_waits_seconds
         options.setdefault("timeout", slow_seconds if is_slow else self.timeout)

@@ -26,7 +26,6 @@ lazy from nefia.config.confinement import with_development_mark
 lazy from nefia.config.parsing.reader import Values, parse_text, read_file
 lazy from nefia.config.schema.services import ServiceConfig
 lazy from nefia.config.validation.checks import check
-lazy from nefia.config.validation.findings import Check
 
 
 def load(
@@ -35,7 +34,6 @@ def load(
     state_dir: str | None,
     environ: Environment,
     is_root: bool,
-    further_checks: Iterable[Check] = (),
 ) -> Config:
     """Read and validate the file at `path`. `state_dir` is the value of `--state-dir`.
 
@@ -44,7 +42,7 @@ def load(
     report = Report(path)
     values = read_file(path, report)
     config = with_development_mark(_build(values, path, state_dir, environ, is_root))
-    check(config, report, is_root=is_root, further=further_checks)
+    check(config, report, is_root=is_root)
     if report.mistakes:
         raise report.error()
     return config

@@ -10,7 +10,6 @@ import math
 from contextlib import suppress
 
 from attrs import frozen
-from msgspec.structs import replace
 
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NefiaError
@@ -35,21 +34,10 @@ class Housekeeping:
 
     async def set_retention(self) -> None:
         """Commit this node's retention settings if they differ from those in force."""
-        with suppress(NefiaError):
-            await self.replica.inherited_state()  # Only then is the feature level up to date.
-        if not self._knows_retention():
-            await self._commit(replace(self.retention, is_upper_bound=False))
-            await self.replica.until(self._knows_retention, math.inf)
-        await self._commit(self.retention)
-
-    def _knows_retention(self) -> bool:
-        return self.replica.feature_level >= self.retention.needed_level
-
-    async def _commit(self, retention: SetRetention) -> None:
         while True:
             with suppress(NefiaError):
-                if (await self.replica.inherited_state()).retention != retention:
-                    await self.replica.change(retention)
+                if (await self.replica.inherited_state()).retention != self.retention:
+                    await self.replica.change(self.retention)
                 return
             await sleep(self.clock, RETRY_SECONDS)
 

@@ -14,8 +14,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from nefia.base.errors import InvalidArgument, NewerFormat
-from nefia.base.feature_levels import TRIALS_LEVEL
+from nefia.base.errors import InvalidArgument
 from nefia.state.commands import (
     BeginRestore,
     EndRestore,
@@ -77,16 +76,6 @@ _unpack_step = msgspec.msgpack.Decoder(Step).decode
 
 IDLE_TIMEOUT_MS = 10 * 60_000
 """An incomplete restore is dropped after this long without a step."""
-
-
-def require_level(feature_level: int) -> None:
-    """Raise NewerFormat while a member knows only the restore that replaces the VPN."""
-    if feature_level < TRIALS_LEVEL:
-        raise NewerFormat(
-            "a member runs nefia 0.10 or older, so the upgrade has to finish before a restore",
-            changed=False,
-            hint="upgrade all members; nefia cluster members -o json has their levels",
-        )
 
 
 def encode_step(step: Step) -> str:

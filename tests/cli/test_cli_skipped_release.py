@@ -10,11 +10,11 @@ from tests.cli.fake_daemon import FakeDaemon, run
 @pytest.mark.parametrize(
     ("level", "version", "others", "is_refused"),
     [
-        (10, "0.9.0", 2, True),
-        (10, "0.10.0", 2, True),  # Another member still has 0.9.0.
-        (11, "0.10.0", 2, False),
-        (10, "0.9.0", 0, False),  # To stop a single node is to stop all nodes.
-        (10, __version__, 2, False),  # A reload of the first node that has started again.
+        (11, "0.10.0", 2, True),
+        (11, "0.11.0", 2, True),  # Another member still has 0.10.0.
+        (12, "0.11.0", 2, False),
+        (11, "0.10.0", 0, False),  # To stop a single node is to stop all nodes.
+        (11, __version__, 2, False),  # A reload of the first node that has started again.
     ],
 )
 def test_it_asks_the_running_daemon(tmp_path, level, version, others, is_refused):

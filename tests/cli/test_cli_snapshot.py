@@ -439,14 +439,6 @@ class TestRestoring:
         assert (result.exit_code, actions) == (2, [])
         assert "nefia snapshot inspect FILE --policy" in result.stderr
 
-    def test_an_upgrade_has_to_finish_first(self, tmp_path: Path, directory) -> None:
-        save(tmp_path)
-        cluster = Cluster()
-        cluster.feature_level = 11
-        result, actions = self.restore(tmp_path, cluster, "cluster-a")
-        assert actions == ["status"]
-        assert "newer_format" in result.stderr
-
     def test_it_lists_the_keys_that_differ_without_their_values(
         self, tmp_path: Path, directory
     ) -> None:

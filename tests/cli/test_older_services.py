@@ -13,7 +13,7 @@ from nefia.config.confinement import is_confined
 from nefia.config.migrations import carried_over
 from nefia.linux import landlock
 from tests.cli.backups import machine, open_directory  # noqa: F401 - fixtures
-from tests.cli.fake_daemon import FakeDaemon, run
+from tests.cli.fake_daemon import run
 from tests.config.old_node import CLOCK, DECLARED
 from tests.config.old_node import node as node
 
@@ -98,36 +98,6 @@ def test_a_script_that_starts_containers_fails_the_check_but_no_start(node, run_
     assert checked.exit_code == 2
     assert "containers_not_fenced" in checked.stderr
     assert f"{directory}/start.sh:2" in checked.stderr
-
-
-@pytest.mark.parametrize(
-    ("codes", "keys", "is_refused"),
-    [
-        (["public_members"], {}, True),
-        (["public_members"], {"tls_enabled": False}, False),
-        (["config_drift"], {}, False),
-    ],
-)
-def test_the_check_refuses_while_older_members_use_public_addresses(node, codes, keys, is_refused):
-    address = "10.0.0.1:9700"
-    cluster = {"enabled": True, "node_id": "n1", "bind_addr": address, "advertise_addr": address}
-    node.load(cluster=cluster | keys)
-    faults = [{"code": each, "message": "n2 (11.0.0.2) uses a public address"} for each in codes]
-    status = {"feature_level": 11, "faults": faults}
-    with FakeDaemon(node.state_dir, is_exact=True, status=status):
-        checked = node.check()
-    assert checked.exit_code == (2 if is_refused else 0), checked.stderr
-    assert ("11.0.0.2" in checked.stderr) == is_refused
-    assert ("tls_enabled: false on each" in checked.stderr) == is_refused
-
-
-def test_the_check_refuses_while_staff_would_lose_the_default(node):
-    node.load()
-    fault = {"code": "access_people_ungrouped", "message": "devices of Bob have no group"}
-    with FakeDaemon(node.state_dir, is_exact=True, status={"feature_level": 11, "faults": [fault]}):
-        checked = node.check()
-    assert checked.exit_code == 2
-    assert "nefia person set WHO --group NAME" in " ".join(checked.stderr.split())
 
 
 def add_service(machine, service):  # noqa: F811 - a fixture

@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from nefia.cli.hub.forwarding_steps import MARK
+from nefia.base.feature_levels import BEFORE_UPGRADE
 from tests.manual.pages import program
 
 SSH = """#!/bin/sh
@@ -44,7 +44,7 @@ def test_no_option_overrides_the_check(tmp_path, options):
 
 @pytest.mark.parametrize("options", [(), ("--yes",)])
 def test_it_stops_for_a_step_that_only_the_operator_can_judge(tmp_path, options):
-    (tmp_path / "notes").write_text(f"{MARK} eth1 will no longer be forwarded.")
+    (tmp_path / "notes").write_text(f"{BEFORE_UPGRADE} eth1 will no longer be forwarded.")
     done = upgrade(tmp_path, *options)
     assert "eth1" in done.stdout
     assert (tmp_path / "upgraded").exists() == bool(options)

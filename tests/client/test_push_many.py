@@ -166,12 +166,6 @@ def test_a_call_in_slots_goes_on_although_other_calls_came_between(tmp_path, sma
     assert ids == ["6", "7", "8", "9", "28"]
 
 
-def test_below_level_12_a_push_goes_without_its_slot(tmp_path):
-    with queue_in(tmp_path, level=11) as (client, machine):
-        assert [client.push(number).id for number in range(3)] == ["1", "2", "3"]
-    assert "slot" not in {kind for kind, _ in machine.snapshot_records()}
-
-
 def test_unusual_values_come_back_as_they_were(tmp_path):
     payload = ["\ud800", "\N{GRINNING FACE}", 10**30, -(2**64), 1e-7, 0.1, {"": None}]
     with queue_in(tmp_path) as (client, _):

@@ -1,6 +1,5 @@
 """Every unit says where its data is. tests/trials/units/test_packaged_data.py has real units."""
 
-import json
 import pwd
 from collections import defaultdict
 from pathlib import Path
@@ -8,12 +7,11 @@ from pathlib import Path
 import pytest
 
 from nefia.base.errors import InvalidConfiguration
-from nefia.config import load, units
+from nefia.config import units
 from nefia.config.files.data import DataRules
 from nefia.config.packages import Package
 from nefia.config.schema.systemd import SystemdConfig
 from nefia.config.validation import unit_data
-from nefia.config.validation.findings import Finding
 from tests.config.old_node import node as node
 
 SHOP = {"name": "shop", "kind": "systemd", "unit": "shop.service"}
@@ -58,15 +56,6 @@ def test_any_of_the_keys_settles_it(node, key, paths):
 @pytest.mark.parametrize("key", ["data", "shared_data", "accept_local_data"])
 def test_a_wrong_value_is_one_mistake(node, key):
     assert refusal(node, SHOP | {key: ["shop"]})[0].startswith(f"services[0].{key}")
-
-
-def test_a_further_check_is_reported_with_the_missing_key(node):
-    def check(config):
-        yield Finding(("services[0].stop_timeout",), "is missing")
-
-    node.path.write_text(json.dumps({"services": [SHOP]}))
-    with pytest.raises(InvalidConfiguration, match=r"\.data: .*\n.*\.stop_timeout: "):
-        load(node.path, state_dir="/none", environ={}, is_root=False, further_checks=[check])
 
 
 @pytest.mark.parametrize(

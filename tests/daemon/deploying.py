@@ -92,7 +92,7 @@ class Deployments(Cluster):
 
     def __init__(self, directory, nursery, network, patch):
         super().__init__(directory, nursery, new_ca(), timedelta(), 0)
-        directory.chmod(0o755)  # Otherwise each script would count as a secret.
+        directory.chmod(0o755)  # Otherwise a way back would name each script as private.
         self.network = network
         self.lives = Lives()
         self.guards = {}

@@ -96,11 +96,7 @@ def test_the_services_stay_with_their_data_during_an_upgrade(site):
         machine.release = RELEASES[-1]
     newer.configure(priority=90)
     holder = form_with_data(site, virtual_ip())
-
-    def cause_of_newer():
-        return (holder.call("members")["members"][2]["cause"] or {}).get("code")
-
-    at_leisure(lambda: cause_of_newer() == "lacks_role", "0.10.0 knows that it lacks the data")
+    assert site.settle() is holder
 
     for machine in older:
         assert machine.stop() == 0

@@ -130,12 +130,12 @@ def test_a_command_of_0_9_0_is_never_confined_unasked(workdir, orders):
             lambda: not first.cli("config", "push", "--yes").returncode, "the other node is back"
         )
         at_leisure(lambda: "accept_local_data" in json.dumps(second.settings()), "it has the key")
-        upgrade(second)
-        at_leisure(
-            lambda: not any(it.cli("status", "--check").returncode for it in (first, second)),
-            "the two releases show no drift",
-        )
-        upgrade(first)
+        for each in (first, second):  # This version does not run beside that release.
+            each.stop()
+        for each in (first, second):
+            each.release = None
+            each.start()
+        at_leisure(lambda: (first.ask("status") or {}).get("leader_id"), "a node leads")
         joined.join(first)
         writes(joined, "shop-2")
 

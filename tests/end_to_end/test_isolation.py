@@ -1,7 +1,5 @@
 """A hub's machine with a second link: guests must not reach the office or a device by it."""
 
-import json
-import re
 from collections.abc import Iterator
 
 import pytest
@@ -307,72 +305,3 @@ def test_a_host_that_was_prepared_for_a_container_routes_only_if_it_did(office, 
     office.hub.shell("nft flush ruleset")
     office.await_device()
     at_leisure(lambda: answers(guest, SERVER) == has_routed, "the table is back")
-
-
-def upgrade_steps(office: HubWithLinks) -> list[str]:
-    checked = office.daemon.run(*office.daemon.argv_of(None, "config", "check", "-o", "json"))
-    notes = json.loads(checked.stdout)["notes"]
-    return [each for each in notes if each.startswith("Before the upgrade:")]
-
-
-def test_the_check_before_an_upgrade_names_each_link_that_it_closes(office):
-    guest = office.attach("guests")
-    office.daemon.release = "c0ae07d"
-    office.open_gateway()
-    later = office.attach("later")
-    office.attach("docker0", is_bridge=True)
-    office.run("tunnel defaults --route 192.0.2.0/24,2001:db8::/64")
-    at_leisure(lambda: reached_from(later) == [SERVER, SERVER6], "0.10.0 routes for a later link")
-    at_leisure(lambda: device_reached_from(guest) == LAPTOP, "0.10.0 lets guests reach a device")
-
-    def named(subject: str) -> list[str]:
-        about = " ".join(each for each in upgrade_steps(office) if subject in each)
-        return re.findall(r"\b(?:eth0|guests|later|docker0)\b", about)
-
-    assert named("net.ipv4.ip_forward = 1") == ["later"]
-    assert named("net.ipv6.conf.all.forwarding = 1") == ["later"]
-    assert named("nefia tunnel defaults") == ["guests", "later"] * 2
-
-    office.daemon.stop()
-    office.daemon.release = None
-    office.daemon.start()
-    office.await_device()
-    assert reached_from(later) == []
-    assert device_reached_from(guest) == []
-    at_leisure(lambda: device_reached_from(office.server) == LAPTOP, "the office is named")
-    assert upgrade_steps(office) == []
-
-
-def test_the_check_before_an_upgrade_names_a_link_without_an_address(office):
-    """Calico gives each pod such a link."""
-    office.daemon.release = "c0ae07d"
-    office.open_gateway()
-    pod = office.attach("cali1")
-    office.hub.shell(
-        "ip address flush dev cali1",
-        "ip route add 10.200.1.2 dev cali1",
-        "ip route add local 10.200.1.1 dev lo",
-    )
-    at_leisure(lambda: answers(pod, SERVER), "0.10.0 routes for it")
-
-    steps = upgrade_steps(office)
-
-    assert [each for each in steps if "cali1" in each and "net.ipv4.ip_forward = 1" in each]
-
-
-def test_the_check_before_an_upgrade_names_the_networks_behind_a_router(office):
-    """The office is named, but the laptop also answers the warehouse behind the office's router."""
-    office.daemon.release = "c0ae07d"
-    office.open_gateway()
-    office.run("tunnel defaults --route 192.0.2.0/24,2001:db8::/64")
-    assert upgrade_steps(office) == []
-    office.server.shell("ip address add 10.200.9.9/32 dev lo")
-
-    for route, named in (("10.200.9.0/24", "10.200.9.0/24"), ("default", "default route")):
-        office.hub.shell(f"ip route replace {route} via {SERVER}")
-        at_leisure(
-            lambda: answers(office.server, LAPTOP[0], "-I10.200.9.9"), "0.10.0 lets it through"
-        )
-        [step] = upgrade_steps(office)
-        assert named in step
-        office.hub.shell(f"ip route delete {route}")

@@ -9,9 +9,7 @@ import trio.testing
 from nefia.base.clock import TrioNodeClock
 from nefia.net.datagrams import DatagramPort
 from nefia.net.public_addresses import PublicAddresses
-from tests.lab import faults
 from tests.lab.hosts import Host, needs_hosts
-from tests.lab.machines.namespace import namespaces
 from tests.lab.site import Site
 from tests.waiting import at_leisure
 
@@ -104,32 +102,6 @@ def test_a_name_for_a_public_address_is_refused_by_the_check_and_by_init(tmp_pat
             assert "public_name" in node.refused(*command)
         start(node)  # A name may change at any time, so it keeps no daemon from starting.
         at_leisure(lambda: "public_name" in codes(node), "status has the fault")
-
-
-def test_an_upgrade_is_refused_while_older_members_use_public_addresses(tmp_path):
-    """Only a cluster that was made before 0.10.0 can have such members."""
-
-    def upgrade(machine, release):
-        machine.release = release
-        with faults.stop(machine):
-            pass
-        site.cluster.wait_healthy()
-
-    with Site(tmp_path, namespaces(release="d02d434")) as site:
-        for machine in site.machines:
-            add_public_address(machine)
-            send_from_public_address(machine)
-        site.cluster.form()
-        for machine in site.machines:
-            upgrade(machine, "c0ae07d")
-        for machine in site.machines:
-            at_leisure(lambda it=machine: "public_members" in codes(it), "0.10.0 has the fault")
-            machine.release = None
-            assert "tls_enabled: false" in machine.refused("config", "check")
-            machine.configure(cluster=OPTED_OUT)
-            machine.ok("config", "check")
-        for machine in site.machines:
-            upgrade(machine, None)
 
 
 def test_a_datagram_from_a_public_address_is_dropped():

@@ -8,6 +8,7 @@ import pytest
 
 from tests.config.pushed_files import as_root, with_namespaces
 from tests.end_to_end.own_disks import machines
+from tests.releases import RELEASES
 from tests.waiting import at_leisure
 
 pytestmark = [pytest.mark.end_to_end, as_root, with_namespaces]
@@ -99,7 +100,7 @@ def test_no_planned_move_runs_the_old_script(in_opt):
         at_leisure(lambda: first.runs_services() or third.runs_services(), "it has handed over")
 
 
-@pytest.mark.parametrize("release", [None, "c0ae07d"])
+@pytest.mark.parametrize("release", [None, RELEASES[-1]])
 def test_bytecode_is_no_drift_and_an_edited_module_is_copied(workdir, release):
     """The program is below /tmp, where a confined command can write its bytecode."""
     with machines(workdir, 2) as (cluster, (first, second)):

@@ -15,7 +15,6 @@ from tests.waiting import until
 pytestmark = [pytest.mark.end_to_end, as_root, with_namespaces]
 
 PUSH = ("config", "push", "--yes")
-LAST_RELEASE = "c0ae07d"
 JOB = """\
 cd {shared}
 exec 9>lock
@@ -134,19 +133,3 @@ def test_a_run_by_hand_a_failure_and_a_stop(workdir, report):
         node.ok("service", "stop", "report")
         assert "nefia service start report" in node.cli("service", "run", "report").stderr
         assert node.cli("service", "run", "other").returncode != 0
-
-
-def test_a_schedule_waits_for_the_end_of_an_upgrade(workdir, report):
-    with machines(workdir, 2) as (cluster, (old, new)):
-        old.release = new.release = LAST_RELEASE
-        old.found([])
-        new.join(old)
-        assert new.stop() == 0
-        new.release = None
-        new.start()
-        cluster.wait_healthy()
-        report.declare(new, schedule="0 0 29 2 *")
-        refused = new.cli(*PUSH)
-        assert refused.returncode != 0
-        assert "schedule" in refused.stderr
-        assert "newer_format" in refused.stderr

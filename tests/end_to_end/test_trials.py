@@ -7,14 +7,16 @@ import urllib.request
 import pytest
 
 from nefia.base.errors import EXIT_REVERTED
+from nefia.base.feature_levels import NEWEST_LEVEL
 from tests.config.pushed_files import as_root, with_namespaces
 from tests.end_to_end.own_disks import machines
 from tests.processes import free_ports
+from tests.releases import RELEASES
 from tests.waiting import at_leisure
 
 pytestmark = [pytest.mark.end_to_end, as_root, with_namespaces]
 
-LAST_RELEASE = "c0ae07d"
+LAST_RELEASE = RELEASES[-1]
 PUSH = ("config", "push", "--yes")
 SERVER = """\
 import os, sys, threading
@@ -59,7 +61,7 @@ def results(machine):
 
 
 def test_good_and_bad_deployments(workdir):
-    workdir.chmod(0o755)  # Otherwise the code would count as a secret.
+    workdir.chmod(0o755)
     [port] = free_ports(1)
     url = f"http://127.0.0.1:{port}/"
     with machines(workdir, 3) as (_, (leader, standby, third)):
@@ -94,8 +96,11 @@ def test_good_and_bad_deployments(workdir):
         write_code(standby, "bad", EXITS)
         standby.write("shop/token", "new", mode=0o600)
         pushed = standby.cli(*PUSH)
-        assert pushed.returncode == 1
-        assert "shop/token" in pushed.stderr
+        assert pushed.returncode == EXIT_REVERTED, pushed.stderr
+        assert not (standby.disk / "shop/token").exists()
+
+        write_code(standby, "bad", EXITS)
+        assert standby.cli(*PUSH, "--no-revert").returncode == 1
         at_leisure(lambda: "version_failed" in json.dumps(third.call("status")), "it is a fault")
         standby.ok("config", "rollback", "--yes")
         assert page(url) == "good"
@@ -188,14 +193,12 @@ def test_pushes_during_and_after_a_rolling_upgrade(workdir):
         upgrade(standby)
 
         write_code(standby, "late", CRASHES_LATE)
-        pushed = standby.cli(*PUSH)
-        assert pushed.returncode == 1
-        assert "version 2 has failed" in pushed.stderr
-        standby.ok("config", "rollback", "--yes")
+        assert standby.cli(*PUSH).returncode == EXIT_REVERTED
         assert page(url) == "good"
 
         upgrade(leader)
-        at_leisure(lambda: results(standby) == ["", "", "good"], "the version in force is good")
+        at_leisure(lambda: leader.status()["feature_level"] == NEWEST_LEVEL, "the level rises")
+        assert results(standby) == ["good", "failed", "good"]
         write_code(standby, "bad", EXITS)
         assert standby.cli(*PUSH).returncode == EXIT_REVERTED
         assert page(url) == "good"

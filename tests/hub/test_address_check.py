@@ -108,11 +108,11 @@ def test_the_check_before_an_upgrade_names_the_node(machine, tmp_path):
     cluster = SimpleNamespace(may_lead=True)
     config = SimpleNamespace(node_id="node-2", services=services, cluster=cluster)
     machine.set_ipv6("lo", is_on=True)
-    assert upgrade_notes._on_addresses(config) == []
+    assert upgrade_notes.notes_on_addresses(config) == []
 
     machine.set_ipv6("default", is_on=False)
     machine.set_ipv6("lo", is_on=False)
-    of_tunnel, of_address = upgrade_notes._on_addresses(config)
+    of_tunnel, of_address = upgrade_notes.notes_on_addresses(config)
 
     assert "node-2" in of_tunnel
     assert SYSCTL in of_tunnel

@@ -140,10 +140,8 @@ def test_the_last_release_knows_each_step_before_the_upgrade():
 
 
 def test_a_step_that_needs_this_version_would_be_noticed():
-    step = (
-        "Add `reload: true` and `data`, run `nefia data accept --holder ID` or `nefia service run`"
-    )
-    assert new_names_in(step) == ["reload", "--holder", "nefia service run"]
+    step = "Add `check_headers` and `data`, run `nefia tunnel remove --dry-run` or `nefia help`"
+    assert new_names_in(step) == ["check_headers", "--dry-run", "nefia help"]
 
 
 @pytest.mark.end_to_end

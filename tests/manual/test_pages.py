@@ -35,6 +35,7 @@ PACKAGES = tuple(path.name for path in (ROOT / "nefia").iterdir() if path.is_dir
 WITH_OTHER_NAMES = {
     "CHANGELOG.md",  # of earlier versions
     "docs/operate/upgrading.md",  # test_last_release.py allows it the last release's names too
+    "docs/reference/older-releases.md",  # of earlier versions
     "docs/reference/admin-api.md",  # generated from the source
     "docs/start/from-keepalived.md",
     "contributing/testing.md",

@@ -6,7 +6,6 @@ import pytest
 import trio
 from attrs import evolve
 
-from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.config.schema.services import CommandConfig
 from nefia.raft.leader_preference import best_first
 from nefia.services.checks.health import Health
@@ -230,26 +229,6 @@ async def test_a_holder_keeps_its_back_off_while_a_command_runs_without_it(nurse
     await site.until(lambda: site.running() == {"shop": "n1"}, 5)
 
 
-@pytest.mark.landing(first=1)
-@pytest.mark.parametrize("features", [SAFE_DEFAULTS_LEVEL, None])
-async def test_only_beside_0_10_0_do_the_other_nodes_count_as_unfit(nursery, features):
-    """A leader of that release knows no other reason to stay with the data."""
-    site = await pinned(nursery, SHOP, PLAIN, features=features)
-    members = (await site.ask("n1", "members"))["members"]
-    others = "unfit" if features else "fit"
-    assert [each["fitness"] for each in members] == ["fit", others, others]
-
-
-@pytest.mark.parametrize("features", [SAFE_DEFAULTS_LEVEL, None])
-async def test_a_removal_counts_only_once_no_leader_can_be_of_0_10_0(nursery, features):
-    site = await pinned(nursery, SHOP, PLAIN, features=features)
-    for services in [(PLAIN,), (PLAIN, evolve(PLAIN, name="new"))]:
-        for name in NAMES:
-            await site.reload(name, *services)
-        await trio.sleep(1)
-    assert ("new" in site.running()) == (features is None)
-
-
 async def test_a_witness_knows_the_holder_although_it_has_no_services(nursery):
     site = DataSite(nursery, SHOP, PLAIN)
     site.witnesses.add("n3")
@@ -308,3 +287,19 @@ async def test_a_holder_returns_at_once_from_a_drain_during_which_the_lead_has_m
     await site.ask(site.leader, "resume", id="n1")
 
     await site.until(lambda: site.running() == ON_HOLDER, 5)
+
+
+async def test_the_other_nodes_are_fit_although_they_lack_the_data(nursery):
+    site = await pinned(nursery, SHOP, PLAIN)
+    members = (await site.ask("n1", "members"))["members"]
+    assert [each["fitness"] for each in members] == ["fit"] * 3
+
+
+@pytest.mark.release
+async def test_a_service_that_is_added_after_the_removal_of_the_data_starts(nursery):
+    site = await pinned(nursery, SHOP, PLAIN)
+    for services in [(PLAIN,), (PLAIN, evolve(PLAIN, name="new"))]:
+        for name in NAMES:
+            await site.reload(name, *services)
+        await trio.sleep(1)
+    assert "new" in site.running()

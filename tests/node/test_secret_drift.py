@@ -8,7 +8,7 @@ from attrs import evolve
 
 from nefia.base.errors import CannotServe, Permission
 from nefia.config import edits, load
-from nefia.node.monitors.config_drift import ALL_DIGESTS, SALT_BYTES, DigestsWanted
+from nefia.node.monitors.config_drift import MANIFEST, SALT_BYTES, DigestsWanted
 from nefia.node.settings import (
     KEY_NAME,
     FileDigest,
@@ -98,7 +98,7 @@ async def test_no_guess_can_be_tested_but_by_a_server(three, etc):
 
     async def ask(name, salt):
         asked = DigestsWanted(salt * SALT_BYTES)
-        return (await three.up[name].node.calls.ask("n1", ALL_DIGESTS, asked, 1.0)).digests
+        return (await three.up[name].node.calls.ask("n1", MANIFEST, asked, 1.0)).digests
 
     with pytest.raises(Permission, match="a witness may not send"):
         await ask("n3", b"a")

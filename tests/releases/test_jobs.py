@@ -1,15 +1,16 @@
-"""Workers and dead tasks while a cluster of 0.10.0 is upgraded."""
+"""Workers and dead tasks while a cluster of the last release is upgraded."""
 
 import pytest
 
 from nefia.state.codec import FEATURES
 from tests.config.pushed_files import as_root, with_namespaces
 from tests.end_to_end.own_disks import machines
+from tests.releases import RELEASES
 from tests.waiting import at_leisure
 
 pytestmark = [pytest.mark.end_to_end, as_root, with_namespaces]
 
-LAST = "c0ae07d"
+LAST = RELEASES[-1]
 WORKER = {"name": "jobs", "kind": "command", "run": ["sleep", "infinity"], "finishes_jobs": True}
 
 

@@ -7,6 +7,7 @@ import pytest
 import nefia
 from tests.lab.cluster import all_tasks, new_cluster
 from tests.lab.daemon import PATIENT
+from tests.releases import RELEASES
 from tests.waiting import as_soon_as
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.release]
@@ -14,7 +15,7 @@ pytestmark = [pytest.mark.end_to_end, pytest.mark.release]
 TASKS = 20_000
 
 
-@pytest.mark.parametrize("release", [None, "c0ae07d"])
+@pytest.mark.parametrize("release", [None, RELEASES[-1]])
 def test_each_task_is_pushed_once(tmp_path, release):
     cluster = new_cluster(tmp_path, raft=PATIENT)
     for daemon in cluster.daemons:

@@ -9,12 +9,13 @@ import pytest
 from nefia.state.codec import FEATURES
 from tests.lab.cluster import all_tasks, new_cluster
 from tests.lab.daemon import PATIENT
+from tests.releases import RELEASES
 from tests.releases.installed import program_of
 from tests.waiting import at_leisure
 
 pytestmark = [pytest.mark.end_to_end, pytest.mark.release]
 
-LAST = "c0ae07d"
+LAST = RELEASES[-1]
 TASKS = 40
 WORKER = """
 import sys, nefia

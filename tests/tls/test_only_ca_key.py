@@ -5,7 +5,6 @@ from unittest.mock import patch
 import pytest
 import trio
 
-from nefia.admin.actions import context
 from nefia.base.errors import LossNotAccepted
 from nefia.tls.keystore import CA_KEY, write_files
 from tests.tls.cluster import error_of, soon, tls_cluster
@@ -82,11 +81,3 @@ async def test_two_removals_at_once_do_not_take_both_keys():
         with patch.object(search, "ask_all", answers_from_before):
             refusal = await error_of(leader.ask("remove_peer", id=second.id))
         assert isinstance(refusal, LossNotAccepted)
-
-
-async def test_below_its_level_the_loss_is_only_named(monkeypatch):
-    """The command of 0.10.0 asks by itself, and cannot accept a loss."""
-    monkeypatch.setattr(context, "TRIALS_LEVEL", 99)
-    async with tls_cluster(holder=1) as cluster:
-        leader, holder, _ = cluster.members
-        assert codes(await leader.ask("remove_peer", id=holder.id)) == ["only_ca_key"]

@@ -105,7 +105,7 @@ def test_a_rolling_upgrade_under_load_loses_nothing(old, tmp_path):
             commands(cluster, old, TODAY, leader=three, follower=one)
             restart_by_snapshot(cluster, load, two, old)
             builds = {m["id"]: (m["version"], m["build"]) for m in three.call("members")["members"]}
-            assert builds["node-1"][0] == "0.10.0", builds
+            assert builds["node-1"][0] == "0.11.0", builds
             assert builds["node-1"][1] != build_id(), builds
             assert builds["node-3"] == (nefia.__version__, build_id()), builds
             restart_by_snapshot(cluster, load, two, TODAY)

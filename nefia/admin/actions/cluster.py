@@ -15,7 +15,7 @@ from nefia.api import cluster as api
 from nefia.api.action import Done
 from nefia.api.certificates import Invited
 from nefia.api.conditions import Conditions, GetConditions
-from nefia.api.losses import Loss
+from nefia.api.losses import Loss, require_accepted
 from nefia.api.members import Changed, Members, PeerAdded, PeerRemoved, SnapshotTaken, Transferred
 from nefia.api.status import Status
 from nefia.base.caller import set_via
@@ -162,7 +162,7 @@ class ClusterActions:
             losses[:] = holders.losses_without(request.id, ids)
             if not request.dry_run:
                 avoidable = holders.avoidable_losses(request, ids)
-                self._context.require_accepted(avoidable, request.accept)
+                require_accepted(avoidable, request.accept)
 
         removed = await self._node.membership.remove(
             request.id,

@@ -1,6 +1,5 @@
 """What the handlers of all actions share: the node, and the ways to read and change its state."""
 
-from collections.abc import Collection, Iterable
 from typing import Any
 
 import structlog
@@ -11,12 +10,10 @@ from msgspec.structs import asdict
 from nefia.admin.protocol import AdminRequest
 from nefia.admin.views import Views
 from nefia.api.action import Read, Request
-from nefia.api.losses import Loss, require_accepted
 from nefia.api.parameters import json_bytes
 from nefia.base.caller import caller_key, describe_caller
 from nefia.base.errors import DataDamaged
 from nefia.base.fairness import turn
-from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.node.node import Node
 from nefia.state.commands import Command
 from nefia.state.machine import Machine
@@ -40,11 +37,6 @@ class Context:
     async def commit(self, command: Command, request_id: str) -> Outcome:
         """Propose `command` and return its outcome. A refusal is raised as its NefiaError."""
         return unless_refused(await self.node.replica.change(command, request_id, caller_key()))
-
-    def require_accepted(self, losses: Iterable[Loss], accepted: Collection[str]) -> None:
-        """Raise LossNotAccepted (`api.losses`), once all members know `accept`."""
-        if self.node.replica.feature_level >= TRIALS_LEVEL:
-            require_accepted(losses, accepted)
 
     async def machine(self, request: Read[Any]) -> Machine:
         """Wait for this read's turn, and return the state machine.

@@ -26,7 +26,7 @@ from nefia.api.sockets import MAX_LINE_BYTES
 from nefia.api.task_facts import Ending
 from nefia.base.errors import NoLeader, NotLeader, OutcomeUnknown, Overloaded
 from nefia.base.fairness import YieldBudget
-from nefia.base.feature_levels import LEVEL_OF_0_12, TRIALS_LEVEL
+from nefia.base.feature_levels import LEVEL_OF_0_12
 from nefia.base.text import format_duration
 from nefia.client.attempts import is_temporary, pauses
 from nefia.state import footprint
@@ -131,7 +131,7 @@ def _exchanged(views: Views, _: object, outcome: ExchangeOutcome) -> api.Exchang
 
 
 def _ack(ack: api.QueueAck | api.Report, level: int) -> AckTask:
-    if ack.error and level >= AckWithSubstitute.level:
+    if ack.error:
         return AckWithSubstitute(ack.id, ack.token, ack.result.text, ack.error)
     if ack.ending and level >= AckWithEnding.level:
         return AckWithEnding(ack.id, ack.token, ack.result.text, Ending(ack.ending))
@@ -153,7 +153,7 @@ def _report(report: api.Report, level: int) -> Report:
             return _ack(report, level)
         case "failed":
             return _fail(report, level)
-        case "returned" if report.retry_after and level >= PostponeTask.level:
+        case "returned" if report.retry_after:
             return PostponeTask(report.id, report.token, report.error, report.retry_after.ms)
         case "returned":
             return ReturnTask(report.id, report.token)
@@ -212,7 +212,7 @@ class QueueActions:
                 lease = push.by_task, push.by_token
                 return PushByTaskInSlot(tasks, push.slot, push.slot_counter, *lease)
             return PushByTask(tasks, push.by_task, push.by_token)
-        if push.slot and level >= PushInSlot.level:
+        if push.slot:
             return PushInSlot(tasks, push.slot, push.slot_counter)
         if (period := push.period) is None:
             return PushTasks(tasks)
@@ -231,7 +231,7 @@ class QueueActions:
         level = self._node.replica.feature_level
         claim = None
         if params.limit:
-            kind = ClaimInOrder if params.in_order and self._keeps_order else ClaimInSlot
+            kind = ClaimInOrder if params.in_order else ClaimInSlot
             claim = kind(
                 **self._wanted(params),
                 limit=params.limit,
@@ -241,18 +241,10 @@ class QueueActions:
                 oldest=_takes_oldest(params),
                 slot=params.slot,
                 counter=params.slot_counter,
-                detaches=params.detaches and self._may_detach,
+                detaches=params.detaches,
             )
         reports = tuple([_report(each, level) for each in params.reports])
         return Exchange(params.queue, reports, claim)
-
-    @property
-    def _keeps_order(self) -> bool:
-        return self._node.replica.feature_level >= TRIALS_LEVEL
-
-    @property
-    def _may_detach(self) -> bool:
-        return self._node.replica.feature_level >= DetachTask.level
 
     def _wanted(self, claim: api.Claim[Any]) -> dict[str, Any]:
         """Return the fields that all commands of claims take from their request."""
@@ -367,14 +359,14 @@ class QueueActions:
 
     @proposes(api.QueueCancel, _changed_task)
     def cancel(self, request: api.QueueCancel) -> Command:
-        return CancelTask(request.id, request.abandon and self._may_detach)
+        return CancelTask(request.id, request.abandon)
 
     @proposes(api.QueueRetry, _changed_task)
     def retry(self, request: api.QueueRetry) -> Command:
-        return RetryTask(request.id, request.in_place, hastens=self._keeps_order)
+        return RetryTask(request.id, request.in_place, hastens=True)
 
     def _sweep(self, request: api.Sweep) -> Command:
-        in_place = isinstance(request, api.QueueRetryAll) and self._keeps_order
+        in_place = isinstance(request, api.QueueRetryAll)
         return SweepTasks(
             request.state, request.queue, request.host, request.cursor, request.dry_run, in_place
         )

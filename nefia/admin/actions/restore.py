@@ -9,14 +9,14 @@ from msgspec.structs import replace
 from nefia.admin.actions.action import performs
 from nefia.admin.actions.context import Context
 from nefia.api import cluster as api
-from nefia.api.losses import Loss, LossCode
+from nefia.api.losses import Loss, LossCode, require_accepted
 from nefia.base.errors import InvalidArgument
 from nefia.base.threads import in_thread
 from nefia.raft.timing import first_of_next_epoch
 from nefia.state.codec import RECORDS
 from nefia.state.commands import BeginRestore, EndRestore
 from nefia.state.records import KeyValue
-from nefia.state.restore import decode_step, require_level
+from nefia.state.restore import decode_step
 
 PAGE_BYTES = 256 * 1024
 """A page ends with the record that reaches this size."""
@@ -53,9 +53,8 @@ class RestoreActions:
         command = decode_step(request.step)
         replica = self._node.replica
         replica.require_leader()
-        require_level(replica.feature_level)
         if isinstance(command, BeginRestore):  # No other step has an effect without it.
-            self._context.require_accepted([_PRESENT_STATE], request.accept)
+            require_accepted([_PRESENT_STATE], request.accept)
         if not isinstance(command, EndRestore):
             await self._context.commit(command, request.request_id)
             return api.Restored(changed=False)

@@ -1,7 +1,5 @@
 """`nefia cluster transfer-leader`, `drain` and `resume`: planned moves of the services."""
 
-import time
-
 import click
 
 from nefia.api.cluster import CancelTransfer, Drain, Resume, ServiceList, Services, TransferLeader
@@ -11,11 +9,10 @@ from nefia.base.text import format_duration
 from nefia.cli.cluster.membership import member_id, reason_option
 from nefia.cli.completion import node_ids
 from nefia.cli.field_options import field_option
-from nefia.cli.framework import SLOW_SECONDS, NefiaCommand, Setup, pass_setup, with_retries
+from nefia.cli.framework import SLOW_SECONDS, NefiaCommand, Setup, pass_setup
 from nefia.cli.options import changing
 from nefia.cli.output import note, show
-from nefia.cli.service import POLL_SECONDS, warn_of_interrupted_jobs
-lazy from nefia.cli.old_cluster import status_if_old
+from nefia.cli.service import warn_of_interrupted_jobs
 
 LONG_STOP_SECONDS = 60.0
 LOOK_SECONDS = 1.0
@@ -93,19 +90,9 @@ def drain(setup: Setup, node_id: str, force: bool, reason: str) -> None:
     listed = _leaders_services(setup)
     is_standby = listed is not None and listed.node_id != node_id
     timeout = _timeout_for_stop(setup, None if is_standby else listed)
-    is_old = status_if_old(setup) is not None
     answer = setup.answer(Drain(node_id, force, reason), timeout=timeout)
-    if is_old:  # Such a leader answers while the jobs still run.
-        while _awaits_jobs(setup, node_id):
-            time.sleep(POLL_SECONDS)
     done = "is drained" if answer.result.changed else "was drained already"
     show(answer, f"{node_id} {done}: it runs no services until nefia cluster resume {node_id}.")
-
-
-def _awaits_jobs(setup: Setup, node_id: str) -> bool:
-    """Raises NefiaError if no leader says, since the jobs may well run."""
-    listed = with_retries(lambda: setup.call(ServiceList()))
-    return listed.node_id == node_id and any(each.awaits_jobs for each in listed.services)
 
 
 @click.command(cls=NefiaCommand)

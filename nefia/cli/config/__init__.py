@@ -39,7 +39,6 @@ from nefia.base.text import listed, printable, quoted
 from nefia.cli.config import history as config_history
 from nefia.cli.config import trial as config_trial
 from nefia.cli.config.old_daemon import (
-    checks_before_upgrade,
     notes_before_upgrade,
     require_upgradable,
 )
@@ -115,7 +114,7 @@ def check(setup: Setup, file: str | None) -> None:
     if file is not None:
         setup.config = file
     require_upgradable(setup)
-    config = setup.load(*checks_before_upgrade(setup))
+    config = setup.load()
     _require_usable_env_files(config)
     lacks = _require_no_mistakes(config)
     _require_no_machine_faults(setup, config)

@@ -1,7 +1,5 @@
 """What `config check` asks of a daemon of an earlier release, before an upgrade has stopped it."""
 
-from collections.abc import Iterator
-from functools import partial
 from typing import Any
 
 import nefia
@@ -11,8 +9,6 @@ from nefia.cli.framework import Setup
 from nefia.client.admin_client import AdminClient
 lazy from nefia.cli.feature_parts import command_parts
 lazy from nefia.config import Config
-lazy from nefia.config.validation.findings import Check, Finding
-lazy from nefia.config.validation.former_stops import check_stops
 
 ANSWER_SECONDS = 5.0
 
@@ -35,24 +31,6 @@ def _ask(setup: Setup, action: str) -> dict[str, Any] | None:
         return None
 
 
-def checks_before_upgrade(setup: Setup) -> list[Check]:
-    """Return the checks that nefia.yaml has to pass only before an upgrade.
-
-    Their findings come in one error with all other mistakes, so that one push can cure them all.
-    """
-    status = status_before_upgrade(setup)
-    if status is None:
-        return []
-
-    services = () if _is_upgraded(_members(setup)) else status.get("services", ())
-    limits = {each["name"]: (each.get("stop_timeout_ms") or 0) / 1000 for each in services}
-    return [
-        partial(_check_public_members, status),
-        partial(_check_ungrouped_staff, status),
-        partial(check_stops, limits),
-    ]
-
-
 def _members(setup: Setup) -> list[dict[str, Any]]:
     return [*(_ask(setup, "members") or {}).get("members", ())]
 
@@ -68,30 +46,6 @@ def notes_before_upgrade(setup: Setup, config: Config) -> list[str]:
         return []
 
     return [note for part in command_parts() for note in part.notes_before_upgrade(setup, config)]
-
-
-def _check_public_members(status: dict[str, Any], config: Config) -> Iterator[Finding]:
-    """0.10.0 has let its older members use public addresses. This version would shut them out."""
-    for fault in status.get("faults", ()) if config.cluster.refuses_public_addresses else ():
-        if fault["code"] == "public_members":
-            yield Finding(
-                ("cluster.tls_enabled",),
-                f"is missing, and {fault['message']}. This version would refuse them; set up mTLS "
-                "(docs/operate/certificates.md). Only if a firewall admits nobody but the members, "
-                "write tls_enabled: false on each",
-            )
-
-
-def _check_ungrouped_staff(status: dict[str, Any], _: Config) -> Iterator[Finding]:
-    """0.10.0 has left the default to staff whose claims match no group. This version does not."""
-    for fault in status.get("faults", ()):
-        if fault["code"] == "access_people_ungrouped":
-            yield Finding(
-                ("services",),
-                f"has a portal with openid.groups, and {fault['message']}. With this version they "
-                "would be unmatched, and reach nothing, from their next sign-in. First give each a "
-                "group with nefia person set WHO --group NAME",
-            )
 
 
 def require_upgradable(setup: Setup) -> None:

@@ -8,13 +8,12 @@ from nefia.base.errors import NefiaError
 from nefia.cli.feature_parts import ClientTest, CommandPart, Purpose
 from nefia.cli.framework import Setup
 from nefia.cli.output import note
-lazy from nefia.cli.hub.forwarding_steps import forwarding_steps
 lazy from nefia.cli.hub.probe import try_test
 lazy from nefia.cli.hub.setup.options import OPTIONS
 lazy from nefia.cli.hub.setup.questions import HubAnswers
 lazy from nefia.cli.hub.setup.steps import Hub
 lazy from nefia.cli.hub.tunnel.policy_file import document
-lazy from nefia.cli.hub.upgrade_notes import notes_on_vpn
+lazy from nefia.cli.hub.upgrade_notes import notes_on_addresses
 lazy from nefia.cli.setup.questions import Answers
 lazy from nefia.config import Config
 lazy from nefia.hub.access.edits import shown
@@ -25,7 +24,7 @@ lazy from nefia.state.records import AccessPolicy
 
 class HubInCommands(CommandPart):
     def notes_before_upgrade(self, setup: Setup, config: Config) -> list[str]:
-        return [*forwarding_steps(setup, config), *notes_on_vpn(setup, config)]
+        return notes_on_addresses(config)
 
     def require_joinable(self, answer: JoinAnswer) -> None:
         require_free_links(answer)

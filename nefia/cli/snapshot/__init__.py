@@ -63,7 +63,7 @@ lazy from nefia.cli.snapshot.key_changes import changes
 lazy from nefia.client.admin_client import Answer
 lazy from nefia.state.commands.cluster import VpnInRestore
 lazy from nefia.state.records import AccessPolicy
-lazy from nefia.state.restore import encode_step, require_level, steps
+lazy from nefia.state.restore import encode_step, steps
 lazy from nefia.storage.snapshot.backup import Summary, newest_in, opened, summarize
 lazy from nefia.storage.snapshot.backup import save as write
 lazy from nefia.storage.snapshot.format import SnapshotInfo
@@ -257,7 +257,6 @@ def restore(
     status = setup.call(GetStatus())
     _check_cluster(info, status, force)
     _check_application(info)
-    require_level(status.feature_level)
     consistency = "local" if dry_run else "linearizable"  # A dry run needs no leader.
     read = partial(all_pages, setup, SnapshotRecords(), consistency=consistency)
     present = with_retries(read).result

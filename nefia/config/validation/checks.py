@@ -5,7 +5,7 @@ Without these checks, an error in a service would show only at the first failove
 """
 
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from functools import partial
 lazy import grp
 
@@ -39,13 +39,13 @@ from nefia.config.validation.services import (
 )
 
 
-def check(config: Config, report: Report, *, is_root: bool, further: Iterable[Check] = ()) -> None:
+def check(config: Config, report: Report, *, is_root: bool) -> None:
     """Add the findings of all checks to `report`. `is_root` says whether root runs the daemon."""
     of_user: tuple[Check, ...] = (check_ownership,) if is_root else ()
     if config.cluster.may_lead:  # A witness runs nothing.
         of_user = (check_accounts if is_root else check_no_accounts, *of_user)
     of_keys: Check = partial(check_enabled, report.lines)
-    for find in (of_keys, *CHECKS, *checks_of(config), *of_user, *further):
+    for find in (of_keys, *CHECKS, *checks_of(config), *of_user):
         # Filter before adding, since one check may have several findings for one key.
         known = [f for f in find(config) if not any(report.is_faulty(key) for key in f.keys)]
         for finding in known:

@@ -18,6 +18,7 @@ from nefia.api.history import TunnelDnsChanged
 from nefia.api.hub import dns as api
 from nefia.api.hub import losses
 from nefia.api.hub.tunnels import ClientParams, TunnelSetDefaults
+from nefia.api.losses import require_accepted
 from nefia.api.remarks.dns import DnsDenied
 from nefia.base.clock import sleep
 from nefia.base.errors import Conflict, NefiaError
@@ -111,7 +112,7 @@ class DnsActions:
             old = directory.dns
             if old:
                 lost = losses.of_dns_off(await self._view(directory.service))
-                self._hubs.context.require_accepted(lost, request.accept)
+                require_accepted(lost, request.accept)
             in_files = directory.defaults.client.dns or ()
             if old and (own := _hub_in_new_files(directory)):
                 servers = [each for each in old.upstreams if not is_within(each, LOCAL_NETWORKS)]

@@ -14,6 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from nefia.admin.actions.action import performs
 from nefia.api.hub import losses
 from nefia.api.hub import lost_machine as api
+from nefia.api.losses import require_accepted
 from nefia.base.errors import Conflict
 from nefia.hub.actions import acme
 from nefia.hub.actions.grants import GrantActions
@@ -74,7 +75,7 @@ class LostMachine:
         secrets = self._secrets_of(directory)
         in_use = await self._hubs.in_thread(lambda: _key_in_use(directory, secrets))
         if not request.dry_run:
-            self._hubs.context.require_accepted(losses.of_new_key(in_use), request.accept)
+            require_accepted(losses.of_new_key(in_use), request.accept)
             await self._hubs.record_files(tunnel, directory)
         return in_use
 

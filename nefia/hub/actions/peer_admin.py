@@ -40,8 +40,7 @@ from nefia.api.hub.tunnels import (
     TunnelSetDefaults,
 )
 from nefia.api.services import Traffic
-from nefia.base.errors import NefiaError, NewerFormat
-from nefia.base.feature_levels import TRIALS_LEVEL
+from nefia.base.errors import NefiaError
 from nefia.base.text import MAX_LISTED_KEYS
 from nefia.hub import former_values
 from nefia.hub.actions.regrouping import GroupChange, peer_in
@@ -125,12 +124,6 @@ class PeerAdmin:
         self, tunnel: Tunnel, directory: PeerDirectory, asked: TunnelAdd
     ) -> PeerResult:
         hubs = self._hubs
-        if self._node.replica.feature_level < AddDeviceOfPerson.level:
-            raise NewerFormat(
-                "a member runs nefia 0.10 or older, which cannot add a device for a person",
-                changed=False,
-                hint="upgrade all members first",
-            )
         roster = Roster.of(hubs)
         services = [*tunnel.store.configured()]
         addition = await self._addition(tunnel, directory, asked)
@@ -193,15 +186,9 @@ class PeerAdmin:
         return await self._hubs.in_thread(complete)
 
     def _needs_holders_rules(self, directory: PeerDirectory, command: AddTunnelPeerV4) -> bool:
-        """A machine counts too, since an assignment may be committed before this command.
-
-        That cannot be during an upgrade, when only the command for a person's device is refused.
-        """
-        record = directory.records.get(command.public_key)
-        if record is None or not (command.changes_group or command.allowed_ips):
-            return False
-        has_person = directory.of_record(record).identity is not None
-        return has_person or self._node.replica.feature_level >= TRIALS_LEVEL
+        """A machine counts too, since an assignment may be committed before this command."""
+        is_known = command.public_key in directory.records
+        return is_known and bool(command.changes_group or command.allowed_ips)
 
     def _group_change(self, command: PeerCommand, *, is_retry: bool = False) -> GroupChange:
         place = command.service, command.public_key

@@ -18,6 +18,7 @@ from nefia.api.hub import losses
 from nefia.api.hub import people as api
 from nefia.api.hub.access_answers import Regroupings
 from nefia.api.hub.portal import refusal
+from nefia.api.losses import require_accepted
 from nefia.base.errors import Conflict, InvalidArgument, InvalidConfiguration, NefiaError
 from nefia.base.text import listed
 from nefia.config.tunnel.peer_names import as_stored, composed
@@ -256,7 +257,7 @@ class PersonAdmin:
             self._require_present_issuer(command)
         if isinstance(asked, api.PersonDelete):  # The portal's form is bound to what it has shown.
             detail = await self._detail(await find_person(self._hubs, command.identity.id))
-            self._hubs.context.require_accepted(losses.of_deletion(detail), asked.accept)
+            require_accepted(losses.of_deletion(detail), asked.accept)
         if isinstance(asked, api.NewName) and command.new_name != command.name:
             who = command.identity
             await self._require_own_name(command.new_name, who, is_namesake=asked.is_namesake)

@@ -8,7 +8,6 @@ from msgspec.structs import replace
 
 from nefia.api.history import Happening, PersonChanged
 from nefia.api.hub.rechecks import ProviderAnswer
-from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.base.text import listed, printable
 from nefia.config.schema.portal import OpenIdConfig
 from nefia.config.tunnel.peer_names import composed
@@ -149,11 +148,6 @@ class Provider:
         tunnels = self._node.machine.tunnels
         return [tunnels.profiles.of(p.service, p.public_key) for p in People(tunnels).devices(who)]
 
-    @property
-    def keeps_names(self) -> bool:
-        """Whether all voters keep the names that a sign-in or a move changes."""
-        return self._node.replica.feature_level >= TRIALS_LEVEL
-
     def known_name(self, who: Identity) -> str:
         owners = (each.owner for each in self._devices(who) if each.owner)
         return self._node.machine.tunnels.person(who).name or next(owners, who.subject)
@@ -167,7 +161,7 @@ class Provider:
         return names, len(people)
 
     async def _store(self, command: VouchForPerson) -> None:
-        command = replace(command, keeps_names=self.keeps_names)
+        command = replace(command, keeps_names=True)
         tunnels = self._node.machine.tunnels
         old = tunnels.person(command.identity)
         new = vouched(old, command)

@@ -12,6 +12,7 @@ from nefia.admin.actions.action import performs
 from nefia.api.history import PersonChanged
 from nefia.api.hub import losses
 from nefia.api.hub import provider_change as api
+from nefia.api.losses import require_accepted
 from nefia.api.remarks import Remark
 from nefia.api.remarks.rechecks import PeopleLeftBehind
 from nefia.base.errors import Conflict, InvalidArgument, NotFound
@@ -120,7 +121,7 @@ class ProviderChange:
                     hint="nefia person list -o wide shows both",
                 )
             name = self._gate.provider.known_name(old)
-            command = MovePerson(old, new, name, self._gate.provider.keeps_names)
+            command = MovePerson(old, new, name, keeps_names=True)
             devices = [
                 (it.service, it.public_key) for who in (old, new) for it in people.devices(who)
             ]
@@ -134,7 +135,7 @@ class ProviderChange:
                 return api.Moved(new.id, in_effect=True, regroupings=regroupings)
             if not is_retry and _is_taken(people, new):
                 lost = losses.of_joining(f"{name} ({old.id})", new.id)
-                self._hubs.context.require_accepted(lost, request.accept)
+                require_accepted(lost, request.accept)
             moved = PersonChanged(
                 name, old.id, "changed", (f"id: {new.id}", f"issuer: {new.issuer}")
             )

@@ -20,6 +20,7 @@ from nefia.api.hub import losses
 from nefia.api.hub.access_answers import Effect, Reachers
 from nefia.api.hub.access_entries import RuleEntry
 from nefia.api.hub.tunnels import ClientParams
+from nefia.api.losses import require_accepted
 from nefia.base.clock import sleep
 from nefia.base.errors import Conflict, ServiceFailed
 from nefia.config.tunnel.peer_names import as_stored
@@ -256,7 +257,7 @@ class RuleAdmin:
                 return api.AccessResult(rules, changed=False, in_effect=True, effect=plan.effect)
             if isinstance(request, api.SwitchingChange):
                 before = await self._hubs.in_thread(lambda: survey.rules(plan.before))
-                self._hubs.context.require_accepted(losses.of_policy(before, rules), request.accept)
+                require_accepted(losses.of_policy(before, rules), request.accept)
             in_effect = await self.commit(plan, command, request.request_id)
             return api.AccessResult(rules, plan.after != plan.before, in_effect, plan.effect)
 

@@ -18,7 +18,6 @@ from nefia.api.action import Request
 from nefia.api.history import Happening
 from nefia.api.hub.access_answers import Regroupings
 from nefia.api.hub.portal import refusal
-from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.hub.actions.regrouping import GroupChange, Move, findings_of
 from nefia.hub.hubs import Hubs
 from nefia.hub.people.comparison import group_of
@@ -55,9 +54,7 @@ class Plan:
     @classmethod
     async def of(cls, hubs: Hubs, steps: Sequence[Step]) -> Plan:
         """Raises the error with which the state would refuse a step."""
-        # A person's group overrides those of their devices, so it need not wait for an upgrade.
-        if hubs.node.replica.feature_level >= TRIALS_LEVEL:
-            steps = [*map(_dropping_own_groups, steps)]
+        steps = [*map(_dropping_own_groups, steps)]
         for step in steps:
             step.check()
         before = hubs.node.machine.tunnels

@@ -9,7 +9,7 @@ table        nefia's own table: NAT, the MSS clamp, and counters of what the fir
 nat          finds the links of `nat_source`, and the ports that no peer may get
 notices      says which connections end at a failover, since they have the leader's own address
 isolation    limits what else the machine forwards, with `isolation_table` and `guest_links`
-closing_links  finds what 0.10.0 has forwarded beyond that, for the check before an upgrade
+
 exposure     says when the machine forwards for its neighbours nevertheless
 uplinks      finds out whether this node has lost the way to the peers' networks
 firewalls    goes through the three below

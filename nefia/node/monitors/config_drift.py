@@ -38,7 +38,6 @@ from nefia.api.cluster import GetSettings
 from nefia.api.remarks.drift import ConfigDrift, OperatorKeysDiffer
 from nefia.base.clock import NodeClock, next_tick, sleep
 from nefia.base.errors import NefiaError
-from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.base.text import listed, printable
 from nefia.config import edits
 from nefia.config.diff import differing
@@ -83,11 +82,6 @@ class DigestsWanted:
 
 
 @frozen
-class SaltedDigests:
-    digests: dict[str, str]
-
-
-@frozen
 class Manifest:
     """One node's digests, under the salt of the node that has asked."""
 
@@ -105,15 +99,7 @@ MANIFEST = Call(
     52,
     DigestsWanted,
     Manifest,
-    level=TRIALS_LEVEL,
     max_answer_bytes=2 * MAX_DIGESTS_BYTES,
-    witness_may_ask=False,
-)
-ALL_DIGESTS = Call(  # What 0.10.0 asks and answers. Its version is its disk.
-    50,
-    DigestsWanted,
-    SaltedDigests,
-    max_answer_bytes=MAX_DIGESTS_BYTES,
     witness_may_ask=False,
 )
 
@@ -167,15 +153,11 @@ class DriftMonitor:
         self._forwarder = forwarder
         self._calls = calls
         calls.serve(MANIFEST, self._answer)
-        calls.serve(ALL_DIGESTS, self._answer_older)
         member_health.update(settings=self.digest)
 
     async def _answer(self, peer: str, asked: DigestsWanted) -> Manifest:
         await self._reread_scripts()
         return self._manifest(asked.salt)
-
-    async def _answer_older(self, peer: str, asked: DigestsWanted) -> SaltedDigests:
-        return SaltedDigests((await self._answer(peer, asked)).digests)
 
     def _manifest(self, salt: bytes) -> Manifest:
         return Manifest(_salted(self._raw, salt), _salted(self._files.replaced_by_edits, salt))
@@ -389,8 +371,6 @@ class DriftMonitor:
             public = await self._forwarder.ask(peer, GetSettings(), ASK_SECONDS)
             return Manifest(_salted(public.settings, self._salt))
         asked = DigestsWanted(self._salt)
-        if calls.knows(peer, ALL_DIGESTS) and not calls.knows(peer, MANIFEST):
-            return Manifest((await calls.ask(peer, ALL_DIGESTS, asked, ASK_SECONDS)).digests)
         return await calls.ask(peer, MANIFEST, asked, ASK_SECONDS)
 
     def _digest_of(self, node_id: str) -> str:

@@ -12,7 +12,6 @@ from nefia.api.history import Drained, Happening, ServiceSwitched, SwitchoverCal
 from nefia.api.members import Changed, Transferred
 from nefia.api.remarks import causes
 from nefia.base.errors import CannotServe, Conflict, NefiaError, NotMember
-from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.base.text import listed
 from nefia.node.cluster import followers
 from nefia.node.job_wait import timeout_of
@@ -228,8 +227,8 @@ class PlacementRequests:
         will_step_down = is_new and (services.is_serving or is_moving)
         if will_step_down:
             await self._replica.until(has_stepped_down, MOVE_SECONDS)
-        # The workers' stop_timeout limits this wait. The command of 0.10.0 would time out in it.
-        if self._replica.feature_level >= TRIALS_LEVEL and awaits_jobs():
+        # The workers' stop_timeout limits this wait.
+        if awaits_jobs():
             while awaits_jobs():
                 await self._replica.until(has_stepped_down, LOOK_AT_JOBS_SECONDS)
             if raft.node_id in self.drains():  # The other services stop only now.

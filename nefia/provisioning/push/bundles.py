@@ -14,7 +14,6 @@ from pathlib import Path
 import trio
 
 from nefia.base.errors import NefiaError, NotFound, PeerUnreachable, Permission
-from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.config.files.body import Body
 from nefia.config.push.bodies import BodyName, body_named_by
 from nefia.config.push.bundle import MAX_BUNDLE_BYTES, Bundle, digest_of
@@ -193,7 +192,4 @@ class Bundles:
         data = self.offered.get(version.digest) or await self._in_thread(self.store.bundle, version)
         if data is None:
             raise NotFound("it does not have them")
-        # No such bundle is pushed below that level, but this node may have kept its own files.
-        if body_named_by(data) and self._node().replica.feature_level < TRIALS_LEVEL:
-            raise NotFound("they are too large for a member of 0.10.0")
         return Answer(data=data[offset : offset + CHUNK_BYTES])

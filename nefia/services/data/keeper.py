@@ -24,13 +24,12 @@ from nefia.api.remarks.data import (
 )
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NefiaError
-from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.config import ServiceConfig
 from nefia.config.confinement import may_have_own_rules
 from nefia.config.data_places import Place, has_places, layout_of
 from nefia.config.kinds import kind_of
 from nefia.node.node import Node
-from nefia.node.placement.member_health import DATA, ROLE
+from nefia.node.placement.member_health import DATA
 from nefia.services.checks.eligibility import Condition
 from nefia.services.data.disk import Disk
 from nefia.services.data.local_watch import LocalWatch
@@ -232,9 +231,8 @@ class DataKeeper(DataSource):
                 await changed.wait()
 
     async def _note_removals(self) -> None:
-        """A leader of 0.10.0 would ignore the record, and not start what a push has let pass."""
         node = self._node
-        if node.replica.feature_level < TRIALS_LEVEL or not self._removals(self._layout()):
+        if not self._removals(self._layout()):
             return
         # Unlike `_layout`, this takes no service for unchanged whose directories are unknown.
         if commands := self._removals(layout_of(await self.declared())):
@@ -276,8 +274,7 @@ class DataKeeper(DataSource):
         health = self._node.member_health
         while True:
             changed = health.changed
-            holder = await self._find_holder()
-            health.set_data_holder(holder if self._is_preference_known else "")
+            health.set_data_holder(await self._find_holder())
             await changed.wait()
 
     async def _find_holder(self) -> str:
@@ -291,35 +288,18 @@ class DataKeeper(DataSource):
         paths = [path for name in services for path in uses.get(name, ())]
         return min(self._holders_of(paths), default="")
 
-    @property
-    def _is_preference_known(self) -> bool:
-        """A leader of 0.10.0 goes to the holder only because all other nodes lack its role."""
-        return self._node.replica.feature_level >= TRIALS_LEVEL
-
     async def _find_places(self, names: list[str]) -> None:
         for name in names:
             with suppress(NefiaError):  # `_why_missing` and the service's start report that.
                 await self._places_of(name)
 
     def conditions(self, services: Sequence[ServiceConfig]) -> Iterator[Condition]:
-        if pinned := [each.name for each in services if each.declared.data]:
-            ask = partial(self._why_no_holder, pinned)
-            yield Condition(ROLE, pinned[0], ask, CHECK_SECONDS, failures=1, successes=1)
         may_be_mounted = False
         for each in services:
             if has_places(each):
                 ask = partial(self._why_missing, each.name, may_be_mounted=may_be_mounted)
                 yield Condition(DATA, each.name, ask, CHECK_SECONDS, MISSING_CHECKS, successes=1)
             may_be_mounted = may_be_mounted or kind_of(each).may_mount
-
-    async def _why_no_holder(self, pinned: list[str]) -> str:
-        if self._is_preference_known:
-            return ""
-        await self._find_places(pinned)
-        for name in pinned:
-            if holder := self._other_holder(name):
-                return f"the data of {name} is on {holder}"
-        return ""
 
     async def _why_missing(self, name: str, *, may_be_mounted: bool) -> str:
         """Also end a refusal that no longer holds, so that the supervisor tries again.

@@ -14,7 +14,6 @@ from attrs import frozen
 
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import Conflict, NefiaError, NotMember, PeerUnreachable
-from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.base.text import format_second, format_size, listed
 from nefia.config.data_places import Place
 from nefia.net.call import Call
@@ -61,10 +60,8 @@ class Copy:
 
 
 LOOK = Call(110, Look, Seen, witness_may_ask=False)
-INSPECT = Call(
-    113, Inspect, Copy, level=TRIALS_LEVEL, max_bytes=16 * 1024, witness_may_ask=False, waits=True
-)
-FIND = Call(114, Look, Found, level=TRIALS_LEVEL, witness_may_ask=False)
+INSPECT = Call(113, Inspect, Copy, max_bytes=16 * 1024, witness_may_ask=False, waits=True)
+FIND = Call(114, Look, Found, witness_may_ask=False)
 
 
 class OtherCopies:

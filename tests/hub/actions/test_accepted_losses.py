@@ -2,7 +2,6 @@
 
 import pytest
 
-from nefia.admin.actions import context
 from nefia.base.errors import Conflict, LossNotAccepted
 from nefia.state.records import Identity
 from nefia.state.restore import encode_step, steps
@@ -173,13 +172,3 @@ async def test_a_restore_is_refused_at_its_first_step(office):
     assert "present_state" in await refusal_of(office, "snapshot_restore", step=first, accept=[])
     with pytest.raises(Conflict):
         await office.ask("snapshot_restore", step=others[-1], accept=[])
-
-
-@pytest.mark.parametrize(("code", "prepare", "action", "params"), LOSSES)
-@pytest.mark.release
-async def test_the_command_of_0_10_is_not_refused(
-    office, monkeypatch, code, prepare, action, params
-):
-    await prepare(office)
-    monkeypatch.setattr(context, "TRIALS_LEVEL", 99)
-    await office.ask(action, **params, accept=[])

@@ -6,8 +6,7 @@ from random import Random
 import pytest
 import trio
 
-from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NewerFormat, NotFound
-from nefia.node.replication.replica import Replica
+from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound
 from nefia.state.commands import AddDeviceOfPerson, AddTunnelPeerV4
 from nefia.state.records import Identity, Refusal
 from nefia.state.tunnels.holders import add_device, refusing
@@ -287,13 +286,6 @@ async def test_the_state_refuses_what_was_checked_before_a_suspension(office):
 
     assert isinstance(late, Refusal)
     assert not office.tunnels.table.records
-
-
-async def test_it_waits_for_the_end_of_an_upgrade(office, monkeypatch):
-    monkeypatch.setattr(Replica, "feature_level", 11)
-    with pytest.raises(NewerFormat):
-        await add(office, "laptop", owner=ANNA)
-    assert (await add(office, "server"))["state"] == "active"
 
 
 @pytest.mark.release

@@ -3,8 +3,7 @@
 import pytest
 
 from nefia.api.hub.people import LOST
-from nefia.base.errors import NewerFormat
-from nefia.base.feature_levels import OLDEST_LEVEL
+from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.peers.admission import admit
 from nefia.state.commands import AddTunnelPeerV4, RecordClaimMapping
@@ -138,7 +137,7 @@ async def test_a_persons_group_deletes_the_own_groups_except_a_routers(office):
 async def test_the_upgrade_changes_no_device_and_ends_the_invitations_that_would_gain(unformed):
     office, cluster = unformed, unformed.cluster
     bob = Identity(ISSUER, "bob")
-    with at_level(cluster, OLDEST_LEVEL):
+    with at_level(cluster, SAFE_DEFAULTS_LEVEL):
         await cluster.form("n1")
         await restrict(office)
         await add(office, "laptop", GINA, group="contractors")
@@ -152,24 +151,10 @@ async def test_the_upgrade_changes_no_device_and_ends_the_invitations_that_would
         await office.invite_as_0_10("labelled", owner="Gina")
         await office.invite_as_0_10("grouped", owner="", invitee=GINA, group="contractors")
         await office.invite_as_0_10("plain", owner="")
-
-        assigning = {"service": "wg0", "name": "machine", "who": "plain", "keep_key": True}
-        for action, params in (
-            ("person_assign", assigning),
-            ("tunnel_invite", {"name": "new", "owner": "Una"}),
-            ("tunnel_set", {"service": "wg0", "name": "laptop", "unset": ["group"]}),
-            ("person_merge", {"who": "plain", "into": "labelled"}),
-        ):
-            with pytest.raises(NewerFormat):
-                await office.ask(action, **params)
-        await office.tunnel("set", name="machine", group="office")
-        await office.sign_in("eve")
-        await office.ask("person_set", who="Eve", group="office")
-        await office.ask("person_remove", who="Eve")
         before = access(office), dict(office.tunnels.profiles.table.records)
 
     await cluster.restart("n1")
-    await cluster.until(lambda: cluster.up["n1"].node.replica.feature_level > OLDEST_LEVEL)
+    await cluster.until(lambda: cluster.up["n1"].node.replica.feature_level > SAFE_DEFAULTS_LEVEL)
     invitations = (await office.tunnel("invitations"))["invitations"]
 
     assert (access(office), dict(office.tunnels.profiles.table.records)) == before

@@ -8,8 +8,7 @@ import trio
 from attrs import evolve
 from msgspec.structs import replace
 
-from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NewerFormat, NotFound
-from nefia.node.replication.replica import Replica
+from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound
 from nefia.state.limits import DAY_MS
 from nefia.state.records import (
     KINDS,
@@ -239,14 +238,6 @@ async def test_nothing_can_ask_for_the_restore_that_replaces_the_vpn(office: Off
     with pytest.raises(InvalidArgument):
         await office.ask("snapshot_restore", step=encode_step(replace(end, vpn=None)))
     assert office.cluster.up[office.cluster.leader].machine.replaced == 0
-
-
-async def test_it_waits_for_the_end_of_an_upgrade(office: Office, monkeypatch) -> None:
-    saved = save(office)
-    monkeypatch.setattr(Replica, "feature_level", 11)
-    with pytest.raises(NewerFormat):
-        await restore(office, saved)
-    assert not office.cluster.up[office.cluster.leader].machine.restoring
 
 
 async def test_the_history_has_what_is_needed_to_make_the_opposite_change(office: Office) -> None:

@@ -41,14 +41,6 @@ def test_on_adds_only_the_rules_that_were_accepted(tmp_path: Path, monkeypatch) 
     assert written == {("staff", "10.77.0.1/32", each) for each in rule.ports}
 
 
-def test_off_first_says_how_many_files_name_the_hub(tmp_path: Path) -> None:
-    old = {"cluster_id": "c", "feature_level": 11}
-    with FakeDaemon(tmp_path, status=old, tunnel_dns=HUB, tunnel_dns_off={}) as fake:
-        result = run("tunnel", "dns", "off")
-    assert "40 of 49 files name the hub, and 2 more may" in result.stderr
-    assert [each.action for each in fake.requests] == ["status", "tunnel_dns"]
-
-
 def test_setup_writes_nothing_if_dnsmasq_could_not_run(machine: Machine, monkeypatch) -> None:
     monkeypatch.setattr(dnsmasq, "PROGRAM", "no-dnsmasq")
     before = machine.files()

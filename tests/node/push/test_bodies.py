@@ -1,12 +1,9 @@
-"""The body of a large bundle reaches each server once, and no member of 0.10.0."""
+"""The body of a large bundle reaches each server once."""
 
 import pytest
 import trio
-from attrs import evolve
 
-from nefia.base.errors import NewerFormat, NotFound, Permission
-from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
-from nefia.config.push.plan import PushPlan
+from nefia.base.errors import Permission
 from nefia.services.checks.eligibility import LEADER_GRACE_SECONDS
 from tests.config.pushed_files import open_directory as open_directory
 from tests.config.pushed_files import small_limits as small_limits
@@ -83,19 +80,3 @@ async def test_a_witness_gets_no_body(machines):
     assert (await bundles.send_body("n2", bytes.fromhex(stored.stem), 0)).data == b"a" * 200
     with pytest.raises(Permission):
         await bundles.send_body("n3", bytes.fromhex(stored.stem), 0)
-
-
-@pytest.mark.release
-async def test_an_older_member_gets_neither_a_large_push_nor_a_large_kept_version(machines):
-    machines.settings = evolve(machines.settings, features=SAFE_DEFAULTS_LEVEL)
-    await machines.form("n1", "n2")
-    await machines.until(lambda: machines.starts)
-    deploy(machines, "a")
-    with pytest.raises(NewerFormat, match="files:"):
-        await machines.check("n1")
-
-    config = machines.daemons["n1"].load()
-    history = machines.history("n1")
-    history.add_local(0, PushPlan.present(config).bundle(config), 0)
-    with pytest.raises(NotFound, match=r"0\.10\.0"):
-        await machines.daemons["n1"].receiver.bundles.send("n2", history.find("0").version, 0)
