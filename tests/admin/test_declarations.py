@@ -87,7 +87,7 @@ PORTAL_READS = {
     *("access", "access_who", "challenge", "devices", "group", "group_list", "groups", "history"),
     *("invitation", "invitations", "link", "list", "load_acme", "log", "machines", "me"),
     *("name_servers", "newcomers", "overview", "passkeys", "people", "person", "rechecks", "show"),
-    *("form", "sign_ins", "unassigned"),
+    *("form", "namesakes", "sign_ins", "unassigned"),
 }
 
 

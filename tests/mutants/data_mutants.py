@@ -52,10 +52,10 @@ DATA_MUTANTS = (
         "after_a_restore_or_a_recovery_the_service_waits",
     ),
     _mutant(
-        "the holder has no role",
+        "nobody learns who holds the data",
         KEEPER,
-        'return f"the data of {name} is on {holder}"',
-        'return ""',
+        "health.set_data_holder(await self._find_holder())",
+        'health.set_data_holder("")',
         "only_the_other_services_fail_over_and_the_lead_returns",
     ),
     _mutant(

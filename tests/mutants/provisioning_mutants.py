@@ -47,9 +47,9 @@ PROVISIONING_MUTANTS = (
     Mutant(
         28,
         "provisioning: the failure of a service on trial moves the others",
-        "nefia/services/reports.py",
-        "if self._is_version_to_blame(each):",
-        "if False:",
+        "nefia/provisioning/push/trials.py",
+        "return judge.coverage.blames(name)",
+        "return False",
         (f"{TRIALS}::test_a_bad_version_undoes_itself_and_harms_no_other_service",),
         simulated=False,
     ),

@@ -32,7 +32,7 @@ from nefia.state import codec
 from nefia.state import commands as c
 from nefia.state.codec import MESSAGES, RECORDS, Codec, Malformed, decode_batch
 from nefia.state.commands import Batch, Change
-from nefia.state.records import KINDS, Outcome, TaskState
+from nefia.state.records import KINDS, Outcome, ServiceChange, TaskState
 from tests import ROOT
 from tests.state import wire_records
 
@@ -229,6 +229,18 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.MovePerson(wire_records.IDENTITY, wire_records.Identity("https://new", "8"), "Anna", True),
     c.NotePreparation(3, "web"),
     c.EndTrial(3, "exit code 1", "a secret differs", ("jobs",), True),
+    c.BeginTrial(
+        3,
+        1_790_000_000,
+        b"d",
+        b"s",
+        ("web",),
+        changes=(ServiceChange("web", 1, (1, 2), True),),
+        dependants=("proxy",),
+        is_rollback=True,
+    ),
+    c.EndTrial(3, recovered=("web",)),
+    c.NoteMigration(3, "web", only_begins=True),
     c.NoteMigration(3, "web"),
     c.BeginSchedule("backup", "30 4 * * * UTC", 1_790_000_000),
     c.PushRun("backup", "30 4 * * * UTC", 1_790_000_000, 1_790_051_400, 2, True, 60_000, 3),
