@@ -33,9 +33,10 @@ def lasting():
 @with_namespaces
 @with_landlock
 @pytest.mark.slow
-def test_it_imports_the_new_code_from_its_directory_and_cannot_write_the_data(pair, lasting):
-    """One directory of data lies within /tmp, which is open."""
-    closed = [lasting / "data", lasting / "share", pair.target.parents[1] / "data"]
+def test_it_imports_the_new_code_from_its_directory_and_cannot_write_the_data(lasting, tmp_path):
+    """One directory of data lies within /tmp, which is open, and so does the view itself."""
+    pair = Pair(lasting)
+    closed = [lasting / "data", lasting / "share", tmp_path / "data"]
     for directory in (*closed, lasting / "cache"):
         directory.mkdir()
     (pair.target / "shop.py").write_text("raise SystemExit('the old code')")
