@@ -30,7 +30,8 @@ class DataElsewhere(DataFault, tag="data_elsewhere"):
         "bring {holder} back, or resume it if it is drained. If it is up but has failed lately, it "
         "first has to prove itself, unless you run `nefia cluster transfer-leader --to {holder}`. "
         "Only if its data is lost for good, restore your backup of the data on another server, and "
-        "run `nefia data accept --accept-loss` there"
+        "run `nefia data accept --accept-loss` there. For a dump, follow "
+        "docs/guides/restore-dump.md instead"
     )
     holder: Public[str]
 
@@ -67,7 +68,8 @@ class DataMissing(DataFault, tag="data_missing"):
     headline = "service {service} does not find its data on {node}"
     step = (
         f"mount its disk or share. {UNDER_THE_MOUNT}. Only if the data is lost for good, restore "
-        "your backup of it, go to {node} and run `nefia data accept --accept-loss {path:sh}`"
+        "your backup of it, go to {node} and run `nefia data accept --accept-loss {path:sh}`. For "
+        "a dump, follow docs/guides/restore-dump.md instead"
     )
     node: Public[str]
     path: str

@@ -1,3 +1,4 @@
+import os
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -8,16 +9,19 @@ from tests.lab.site import Site
 from tests.trials.data.shop import shop_site
 from tests.trials.programs.image import with_programs
 
-LITESTREAM_VERSION = "0.5.10"
-
 
 @pytest.fixture(scope="session")
-def litestream() -> Path:
-    prefix = Path.home() / f".cache/nefia/litestream-{LITESTREAM_VERSION}"
-    if not (prefix / "bin/litestream").exists():
+def litestream(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The program that NEFIA_LITESTREAM names, or else the newest one of conda-forge."""
+    if named := os.environ.get("NEFIA_LITESTREAM"):
+        program = Path(named).resolve()
+    else:
+        prefix = tmp_path_factory.mktemp("litestream") / "environment"
         create = ["micromamba", "create", "--yes", "--prefix", prefix, "--channel", "conda-forge"]
-        subprocess.run([*create, f"litestream={LITESTREAM_VERSION}"], check=True)
-    return prefix / "bin/litestream"
+        subprocess.run([*create, "litestream"], check=True)
+        program = prefix / "bin/litestream"
+    subprocess.run([program, "version"], check=True)
+    return program
 
 
 @pytest.fixture(scope="session")

@@ -5,11 +5,13 @@ from contextlib import ExitStack, contextmanager
 
 from tests.lab import faults
 from tests.lab.procedures import PUSH, append, edit
-from tests.trials.data.shop import LITESTREAM, MOVE_SECONDS, Customer, type_block
+from tests.manual.pages import blocks
+from tests.trials.data.shop import MOVE_SECONDS, Customer, type_block
 from tests.trials.programs.steps import set_services
 from tests.waiting import at_leisure
 
-DIRECTORIES, SETTINGS, BEFORE, WITH, SERVICES, FIRST_START = LITESTREAM
+PAGE = "docs/guides/litestream.md"
+DIRECTORIES, SETTINGS, BEFORE, WITH, SERVICES, FIRST_START = blocks(PAGE)
 TOP = "/var/lib/shop-sqlite"
 DATABASE = f"{TOP}/db/db.sqlite3"
 GUNICORN = "/srv/shop/venv/bin/gunicorn"

@@ -24,7 +24,6 @@ PINNED = section(PAGE, "Data on one machine")
 [CHANGE] = section(PAGE, "Change the directory")
 [ACCEPT_LOSS] = section(PAGE, "When the data is lost")
 SHARED = section(PAGE, "A share")
-LITESTREAM = section(PAGE, "SQLite with Litestream")
 MOUNT = "mount --bind /export /var/nas"
 MOVE_SECONDS = 120
 PROJECT = {

@@ -1,4 +1,4 @@
-"""SQLite fails over with Litestream, by the text of docs/guides/data.md.
+"""SQLite fails over with Litestream, by the text of docs/guides/litestream.md.
 
 The recipe of 0.10.0 lost rows in four ways. Each of those scenes runs with both recipes.
 """
@@ -10,8 +10,8 @@ import pytest
 from tests import ROOT
 from tests.lab import faults
 from tests.lab.hosts import needs
-from tests.trials.data.litestream import DATABASE, EXIT_STATUS, SERVICES, Shop
-from tests.trials.data.shop import PAGE, shop_site
+from tests.trials.data.litestream import DATABASE, EXIT_STATUS, PAGE, SERVICES, Shop
+from tests.trials.data.shop import shop_site
 from tests.waiting import at_leisure
 
 pytestmark = needs("micromamba")
