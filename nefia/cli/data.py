@@ -13,6 +13,7 @@ from nefia.api.data import AcceptedDirectory, DataAccept, DataList, MarkedDirect
 from nefia.api.remarks.data import UNDER_THE_MOUNT
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound, Permission
 from nefia.base.text import without_controls
+from nefia.cli.data_loss import confirm_start_on_other_data
 from nefia.cli.field_options import field_option
 from nefia.cli.framework import Group, Setup, pass_setup
 from nefia.cli.options import reading_state
@@ -57,9 +58,10 @@ def list_(setup: Setup) -> None:
 @click.option("--shared", is_flag=True, help="A DIRECTORY that nefia.yaml lacks is a share.")
 @field_option(DataAccept, "holder", metavar="NODE", default="")
 @field_option(DataAccept, "accept_loss")
+@click.option("--yes", is_flag=True, help="Do not ask.")
 @pass_setup
 def accept(
-    setup: Setup, paths: Sequence[str], *, shared: bool, holder: str, accept_loss: bool
+    setup: Setup, paths: Sequence[str], *, shared: bool, holder: str, accept_loss: bool, yes: bool
 ) -> None:
     """Declare that this node's directories have the services' data.
 
@@ -67,7 +69,8 @@ def accept(
     data is on another node, stop its services and copy it first. Both copies are then compared.
     The same goes for a service that is to use another directory than before.
     """
-    node_id = setup.call(GetStatus()).node_id
+    status = setup.call(GetStatus())
+    node_id = status.node_id
     known = {each.path: each for each in setup.call(DataList()).directories}
     services = setup.load().services
     declared = places_by_service(services, creates=True)
@@ -75,7 +78,9 @@ def accept(
     new = [each for each in places if not _is_accepted(each, known.get(each.path), node_id)]
     for each in [] if paths else new:
         _require_mounted(each, known.get(each.path))
-    if not accept_loss:
+    if accept_loss:
+        confirm_start_on_other_data(status, yes=yes)
+    else:
         _require_no_link_out(new, services, declared)
     token = secrets.token_hex(directories.TOKEN_BYTES)
     try:

@@ -31,6 +31,7 @@ OWN_QUESTIONS = [
     "cli/hub/portal/rechecks.py",  # The daemon demands the digest of the losses that were shown.
     # The command has shown a plan.
     "cli/config/__init__.py",
+    "cli/data_loss.py",
     "cli/hub/person_move.py",
     "cli/hub/tunnel/importing.py",
     "cli/hub/tunnel/replace_key.py",  # the push of --resume
