@@ -74,7 +74,7 @@ def services_down(
     else:
         return []
     down = [
-        _why_down(each, leader)
+        _why_down(each, leader, services)
         for each in _without_idle_workers(services)
         if (each.wanted or each.awaits_jobs) and each.state != "running"
         if not (ignore_moving and _is_moving(each))
@@ -89,10 +89,18 @@ def _without_idle_workers(services: Sequence[ServiceStatus]) -> Sequence[Service
     return services
 
 
-def _why_down(service: ServiceStatus, leader: str) -> Fault:
+def _why_down(service: ServiceStatus, leader: str, services: Sequence[ServiceStatus]) -> Fault:
     if service.awaits_jobs:
         return WorkerAwaitsJobs(service.name, leader)
-    return ServiceDown(service.name, service.state, leader, service.error or "", service.waits_for)
+    return ServiceDown(
+        service=service.name,
+        state=service.state,
+        leader=leader,
+        error=service.error or "",
+        waits_for=service.waits_for,
+        held_up_by=service.held_up_by,
+        holds_up=tuple(each.name for each in services if each.held_up_by == service.name),
+    )
 
 
 def _is_moving(service: ServiceStatus) -> bool:

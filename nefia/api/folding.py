@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from nefia.api.conditions import Condition, remark_of
 from nefia.api.remarks import Remark, declaration_of
-from nefia.api.remarks.faults import MemberUnreachable, NoLeader
+from nefia.api.remarks.faults import MemberUnreachable, NoLeader, ServiceDown
 
 
 class Fold(NamedTuple):
@@ -47,6 +47,8 @@ def _root_cause(condition: Condition, conditions: Sequence[Condition]) -> Condit
 def _explains(cause: Condition, effect: Condition, *, has_leader: bool) -> bool:
     if cause.level == "ignored" or (effect.is_problem and not cause.is_problem):
         return False
+    if (down := effect.read(ServiceDown)) and down.held_up_by:
+        return cause.code == effect.code and cause.data.get("service") == down.held_up_by
     if not _is_declared(_kind(cause), _kind(effect)):
         return False
     if effect.code == NoLeader.code():

@@ -187,6 +187,8 @@ class ServiceStatus(Struct, kw_only=True, omit_defaults=True):
     """Why a service that is starting is not ready yet, such as an unhealthy container or a failing
     check. For a running service, why its last check has failed, or which of its containers has yet
     to recover. That is no error so far."""
+    held_up_by: str = ""
+    """The service that this one needs, and that does not run. It is "" if there is none."""
     schedule: ScheduleStatus | None = None
     """The last and the next run of a service with a `schedule`. Only `service_list` has it."""
 

@@ -5,9 +5,11 @@
 
 from collections.abc import Iterator
 
+from msgspec.structs import replace
+
 from nefia.api.conditions import Condition, remark_of
 from nefia.api.folding import Fold, folded
-from nefia.api.remarks import Notice
+from nefia.api.remarks import Notice, declaration_of
 from nefia.api.remarks.faults import (
     LogInRepair,
     MemberUnreachable,
@@ -25,6 +27,16 @@ HEALTHY = "The cluster is healthy, and no client is known to be affected."
 NO_FAILOVER = "No further failover is possible."
 POINTER = "For more, run nefia why."
 MIN_VOTERS_FOR_FAILOVER = 3
+
+
+def without_routine(verdict: Verdict) -> Verdict:
+    """Leave out the notices that a healthy cluster often has, and that ask for nothing."""
+
+    def is_routine(condition: Condition) -> bool:
+        kind = declaration_of(condition)
+        return issubclass(kind, Notice) and kind.is_routine
+
+    return replace(verdict, conditions=[it for it in verdict.conditions if not is_routine(it)])
 
 
 def has_news(verdict: Verdict) -> bool:
@@ -45,7 +57,8 @@ def brief(verdict: Verdict, status: Status) -> Iterator[str]:
         if first.code:
             yield f"  code: {first.code}"
         for code in dict.fromkeys(each.code for each in fold.consequences):
-            yield f"  code: {code} (consequence; needs no action)"
+            if code != first.code:
+                yield f"  code: {code} (consequence; needs no action)"
     if status.hint:
         yield f"hint: {status.hint}"
     if has_news(verdict):

@@ -958,14 +958,17 @@ class Supervisor:
 
     def why_not_launched(self, each: Supervised) -> str:
         """Name the broken service, if any, for which this one waits."""
-        if each.phase is Phase.BLOCKED and (provider := self._missing_provider(each)):
-            return f"it waits for {provider.name}, with which it shares a directory"
-        cause = self._to_start.cause_of_wait(each)
-        if each.phase is not Phase.QUEUED or cause is None:
+        cause = self._held_up_by(each)
+        if cause is None:
             return ""
-        return (
-            f"it waits for {cause.name}; to go on without it, run nefia service stop {cause.name}"
-        )
+        if each.phase is Phase.BLOCKED:
+            return f"it waits for {cause.name}, with which it shares a directory"
+        return f"it waits for {cause.name}"
+
+    def _held_up_by(self, each: Supervised) -> Supervised | None:
+        if each.phase is Phase.BLOCKED:
+            return self._missing_provider(each)
+        return self._to_start.cause_of_wait(each) if each.phase is Phase.QUEUED else None
 
     def status(self) -> list[ServiceStatus]:
         return [self._status_of(each) for each in self._shown().values()]
@@ -997,6 +1000,7 @@ class Supervisor:
 
     def _status_of(self, each: Supervised) -> ServiceStatus:
         hold = self._hold_of(each) if each.phase is Phase.BLOCKED else ""
+        cause = None if hold else self._held_up_by(each)
         return ServiceStatus(
             name=each.name,
             kind=each.service.config.kind,
@@ -1010,5 +1014,6 @@ class Supervisor:
             stop_timeout_ms=round(self.stop_seconds(each.name) * 1000),
             awaits_jobs=each.awaits_jobs,
             waits_for=each.waits_for,
+            held_up_by=cause.name if cause else "",
             detail=each.service.status() if each.state is ServiceState.RUNNING else None,
         )

@@ -1,6 +1,7 @@
 """`nefia cluster history|recover`, and the detailed output of membership commands."""
 
 import json
+import threading
 import time
 from pathlib import Path
 
@@ -136,7 +137,38 @@ def test_a_transfer_waits_for_as_long_as_the_services_may_need_to_stop(tmp_path,
     listed = {"services": [{"name": "report", "stop_timeout_ms": 600_000}]}
     with FakeDaemon(tmp_path, service_list=listed, transfer_leader=transfer_after_a_job):
         result = run("cluster", "transfer-leader")
-    assert (result.exit_code, result.stderr) == (0, "The services may take up to 10m to stop.\n")
+    assert result.exit_code == 0
+
+
+@pytest.mark.parametrize("command", ["transfer-leader", "drain node-1"])
+@pytest.mark.parametrize("state", ["running", "stopping"])
+def test_the_time_for_a_stop_is_printed_only_once_it_has_begun(
+    tmp_path, monkeypatch, command, state
+):
+    looks = threading.Semaphore(0)
+    is_told = threading.Event()
+
+    def service_list(request):
+        looks.release()
+        service = {"name": "report", "state": state, "stop_timeout_ms": 600_000}
+        return {"node_id": "node-1", "services": [service]}
+
+    def refuse_later(request):
+        if state == "stopping":
+            is_told.wait(10)
+        else:
+            assert all(looks.acquire(timeout=10) for _ in range(3))
+        return Conflict("no")
+
+    told = []
+    monkeypatch.setattr("nefia.cli.cluster.switchover.WATCH_SECONDS", 0.01)
+    monkeypatch.setattr(
+        "nefia.cli.cluster.switchover.note", lambda it: (told.append(it), is_told.set())
+    )
+    answers = {"transfer_leader": refuse_later, "drain": refuse_later}
+    with FakeDaemon(tmp_path, service_list=service_list, **answers):
+        assert run("cluster", *command.split()).exit_code
+    assert told == (["The services may take up to 10m to stop."] if state == "stopping" else [])
 
 
 def test_a_drain_waits_for_as_long_as_the_services_may_need_to_stop(tmp_path, monkeypatch):

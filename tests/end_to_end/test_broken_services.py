@@ -34,7 +34,7 @@ def test_a_broken_broker_holds_up_only_its_bridge(site):
     site.add_client(VIRTUAL_IP, port=80)
     leader = site.leader()
     assert service(leader, "broker")["failures"] > 0
-    assert "nefia service stop broker" in service(leader, "bridge")["error"]
+    assert service(leader, "bridge")["held_up_by"] == "broker"
 
     mark.unlink()
     assert site.serving() is leader

@@ -9,6 +9,7 @@ import pytest
 import trio
 from attrs import evolve
 
+from nefia.api.faults import faults_of
 from nefia.base.errors import ServiceFailed
 from nefia.config.schema.compose import ComposeConfig
 from nefia.config.schema.services import CommandConfig, HookConfig, WireguardConfig
@@ -113,7 +114,7 @@ NEEDS_NOT = {
 async def test_a_service_waits_for_a_broken_one_that_it_needs(nodes, nursery, case):
     site = await Lone(nodes, nursery, *NEEDS[case], broken={"first"}).form()
     assert site.running() == []
-    assert "nefia service stop first" in site.manager.view("second").error
+    assert site.manager.view("second").held_up_by == "first"
     site.repair("first")
     await nodes.until(lambda: site.running() == ["first", "second"])
 
@@ -139,7 +140,9 @@ async def test_the_printed_command_frees_a_whole_chain(nodes, nursery):
     chain = command("b", requires=("a",)), command("c", requires=("b",))
     site = await Lone(nodes, nursery, command("a"), *chain, command("d"), broken={"a"}).form()
     assert site.running() == ["d"]
-    assert "nefia service stop a" in site.manager.view("c").error
+    faults = faults_of(nodes.up["n1"].node.status())
+    [advised] = [each for each in faults if "service stop" in each.remedy()]
+    assert "If b, c can do without it, run `nefia service stop a`" in advised.remedy()
     await nodes.ask("n1", "service_stop", name="a")
     await nodes.until(lambda: site.running() == ["d", "b", "c"])
 
@@ -156,7 +159,7 @@ async def test_only_the_key_waits_for_a_service_that_cannot_start_here(nodes, nu
     site.services.links_down["n1"].set(True)
     await site.form()
     assert site.running() == ["other"]
-    assert "nefia service stop ip" in site.manager.view("web").error
+    assert site.manager.view("web").held_up_by == "ip"
     site.services.links_down["n1"].set(False)
     await nodes.until(lambda: site.running() == ["other", "ip", "web"])
 

@@ -25,6 +25,7 @@ class DataFault(Fault):
 class DataElsewhere(DataFault, tag="data_elsewhere"):
     """A service's `data` is on a node that does not lead. The other services run."""
 
+    headline = "service {service} is down without {holder}"
     says = "service {service} waits for {holder}, which has its data"
     step = (
         "bring {holder} back, or resume it if it is drained. If it is up but has failed lately, it "
@@ -170,6 +171,7 @@ class DataPinned(Notice, tag="data_pinned"):
 
     says = "service {service} has no standby, since its data is only on {holder}"
     step = "for a failover, use a share, Litestream or Patroni, as docs/guides/data.md describes"
+    is_routine = True
     scope = "cluster"
     is_replicated = True
     service: Public[str]

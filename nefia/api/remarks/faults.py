@@ -177,6 +177,11 @@ class ServiceDown(StatusFault, tag="service_down"):
     error: str = ""
     waits_for: str = ""
     """What its start still waits for."""
+    held_up_by: Public[str] = ""
+    """The service that it needs, and that does not run. Only that service's fault is recorded, and
+    alerts. Empty if there is none."""
+    holds_up: Public[tuple[str, ...]] = ()
+    """The services that wait for this one."""
 
     def fact(self) -> str:
         why = self.error or self.waits_for
@@ -185,9 +190,18 @@ class ServiceDown(StatusFault, tag="service_down"):
         return f"service {self.service} is down ({self.state} on {self.leader}){error}"
 
     def has_lasted(self, seconds: float) -> bool:
+        if self.held_up_by:
+            return False
         return seconds >= (self.lasts_seconds if self.error else SLOW_START_SECONDS)
 
     def chosen_step(self) -> str:
+        if self.held_up_by:
+            return "repair {held_up_by}, and {service} then starts by itself"
+        if self.error and self.holds_up:
+            return (
+                f"{self.step}. If {{holds_up}} can do without it, run `nefia service stop "
+                "{service}`"
+            )
         if self.error:
             return self.step
         return "if it does not run soon, read its output with `nefia service logs {service}`"

@@ -657,6 +657,7 @@ class NodeSuspect(Notice, tag="node_suspect"):
 
     follows_from = ("member_unreachable", "node_unfit")
     headline = "{node} has failed recently"
+    is_routine = True
     scope = "cluster"
     node: Public[str]
     seconds: int

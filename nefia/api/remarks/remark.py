@@ -205,6 +205,9 @@ class Notice(Remark):
     """Worth knowing about a cluster that works as intended. `status --check` ignores it."""
 
     level = "notice"
+    is_routine: ClassVar[bool] = False
+    """Whether a healthy cluster often has it, and it asks for nothing. Status then prints it only
+    with `-o wide`."""
 
 
 class Cause(Remark):

@@ -33,7 +33,7 @@ from nefia.cli.output import (
     with_code,
 )
 from nefia.cli.silence import telling_of_silence
-from nefia.diagnosis.brief import POINTER, brief, has_news
+from nefia.diagnosis.brief import POINTER, brief, has_news, without_routine
 from nefia.diagnosis.verdict import Verdict, ask_verdict
 from nefia.diagnosis.why import STEP, statement
 
@@ -70,7 +70,7 @@ def status(setup: Setup, check: bool) -> int:
     """Show this node's role and the current leader.
 
     Who is affected goes to stderr, with each cause and one action. `nefia why` has the details.
-    -o wide adds the term, the lease, the services, the disk and more.
+    -o wide adds the term, the lease, the services, the disk, routine notices and more.
     """
     try:
         with telling_of_silence():
@@ -94,6 +94,8 @@ def status(setup: Setup, check: bool) -> int:
         }
         fields = _flattened(_widened(shown, answer.json | {"services": _services(node)}))
         show_fields({label_of(key): value for key, value in fields}, STATUS_LABEL_WIDTH)
+        if output.form() != "wide":
+            verdict = without_routine(verdict)
         if check:
             _show_rest(verdict, node, failing)
         elif has_news(verdict) or node.hint or sys.stderr.isatty():

@@ -1,5 +1,10 @@
 """`nefia cluster transfer-leader`, `drain` and `resume`: planned moves of the services."""
 
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from copy import copy
+
 import click
 
 from nefia.api.cluster import CancelTransfer, Drain, Resume, ServiceList, Services, TransferLeader
@@ -16,6 +21,8 @@ from nefia.cli.service import warn_of_interrupted_jobs
 
 LONG_STOP_SECONDS = 60.0
 LOOK_SECONDS = 1.0
+WATCH_SECONDS = 1.0
+"""The pause between looks at whether the services have begun to stop."""
 
 
 @click.command(cls=NefiaCommand)
@@ -51,9 +58,9 @@ def _cancel_transfer(setup: Setup, reason: str) -> None:
 
 
 def _transfer(setup: Setup, request: TransferLeader) -> None:
-    timeout = _timeout_for_stop(setup, _leaders_services(setup))
     try:
-        answer = setup.answer(request, timeout=timeout)
+        with _stopping(setup, _leaders_services(setup)) as timeout:
+            answer = setup.answer(request, timeout=timeout)
     except KeyboardInterrupt:
         note(
             "A switchover that has begun goes on. While it waits for jobs, "
@@ -89,8 +96,8 @@ def drain(setup: Setup, node_id: str, force: bool, reason: str) -> None:
     """
     listed = _leaders_services(setup)
     is_standby = listed is not None and listed.node_id != node_id
-    timeout = _timeout_for_stop(setup, None if is_standby else listed)
-    answer = setup.answer(Drain(node_id, force, reason), timeout=timeout)
+    with _stopping(setup, None if is_standby else listed) as timeout:
+        answer = setup.answer(Drain(node_id, force, reason), timeout=timeout)
     done = "is drained" if answer.result.changed else "was drained already"
     show(answer, f"{node_id} {done}: it runs no services until nefia cluster resume {node_id}.")
 
@@ -107,12 +114,30 @@ def resume(setup: Setup, node_id: str, reason: str) -> None:
     show(answer, f"{node_id} {done}.")
 
 
-def _timeout_for_stop(setup: Setup, listed: Services | None) -> float:
-    """Return the timeout for a request that stops these services, and say if that may take long."""
+@contextmanager
+def _stopping(setup: Setup, listed: Services | None) -> Iterator[float]:
+    """Yield the timeout for a request that stops these services.
+
+    If their stop may take long, that is said once the leader shows that it has begun. So a request
+    that is refused, or whose stop is over at once, prints nothing.
+    """
     seconds = stop_seconds(listed.services) if listed else 0.0
+    is_answered = threading.Event()
+
+    def tell_of_stop() -> None:
+        while not is_answered.wait(WATCH_SECONDS):
+            now = _leaders_services(copy(setup))  # A call updates its `setup`.
+            is_stopping = now and any(each.state == "stopping" for each in now.services)
+            if is_stopping and not is_answered.is_set():
+                note(f"The services may take up to {format_duration(seconds)} to stop.")
+                return
+
     if seconds > LONG_STOP_SECONDS:
-        note(f"The services may take up to {format_duration(seconds)} to stop.")
-    return setup.timeout or SLOW_SECONDS + seconds
+        threading.Thread(target=tell_of_stop, daemon=True).start()
+    try:
+        yield setup.timeout or SLOW_SECONDS + seconds
+    finally:
+        is_answered.set()
 
 
 def _leaders_services(setup: Setup) -> Services | None:

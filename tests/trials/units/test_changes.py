@@ -94,7 +94,7 @@ def test_a_broken_oneshot_holds_up_the_later_units_but_a_broken_server_does_not(
     old.run("nefia", "cluster", "transfer-leader", "--to", new.node_id, "--force", check=False)
 
     at_leisure(lambda: service(new, "volume")["failures"] >= 2, "the oneshot keeps failing")
-    assert "nefia service stop volume" in service(new, "dns")["error"]
+    assert service(new, "dns")["held_up_by"] == "volume"
     assert not is_active(new, "dnsmasq")
 
     new.type("rm /run/no-volume")
