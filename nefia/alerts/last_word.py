@@ -49,6 +49,11 @@ class LastWord:
         if value != self._stored(key):
             await self._node.replica.change(Remember(self._memory, key, value))
 
+    @property
+    def was_bad(self) -> bool:
+        """True if the last message has said that clients are not served, or may not be."""
+        return bool(self._stored(UNSERVED))
+
     def _was_gone(self, key: ConditionKey) -> bool:
         return _digest(key) in self._stored(GONE).split()
 
@@ -69,7 +74,7 @@ class LastWord:
     def may_change(self) -> bool:
         """Return False if no correction can become due without a new line in the history."""
         self._open.read(self._node.machine.history_after(self._open.newest))
-        return bool(self._stored(UNSERVED)) or any(
+        return self.was_bad or any(
             self._was_gone(key) or each.kind.impact.is_outage
             for key, each in self._open.by_key.items()
         )
@@ -84,12 +89,13 @@ class LastWord:
     def correction(self, situation: Situation) -> News | None:
         utc_ms = self._node.history.utc_ms()
         outages = situation.open_outages
-        was_bad = bool(self._stored(UNSERVED))
+        was_bad = self.was_bad
 
         def was_told_over(located: LocatedCondition) -> bool:
             return self._was_gone(located.key) or (located in outages and not was_bad)
 
-        holding = (each for each in situation.open if each.key in situation.holding)
+        # Nobody was told of a condition that is still excused, so there is nothing to correct.
+        holding = (it for it in situation.open if it.alerts and it.key in situation.holding)
         if returned := [*filter(was_told_over, holding)]:
             return News(utc_ms=utc_ms, begun=returned)
         if was_bad and situation.clients is Clients.SERVED and not outages:

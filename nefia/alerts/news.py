@@ -6,8 +6,9 @@ from attrs import frozen
 
 from nefia.api.history import ConditionBegan, ConditionEnded, ConditionKey, Failover
 from nefia.api.remarks import Cause, causes
+from nefia.api.remarks.data import DataElsewhere
 from nefia.api.remarks.faults import MemberUnreachable
-from nefia.state.cluster.conditions import LocatedCondition, change_of
+from nefia.state.cluster.conditions import LocatedCondition, change_of, open_conditions
 from nefia.state.cluster.events import what_happened
 from nefia.state.records import Event
 
@@ -17,6 +18,8 @@ SECOND_RETURN_MS = 3600_000
 """A machine flaps if it returns twice within this time."""
 STEADY_MS = 300_000
 """The news of a flapping machine waits until nothing has been added to it for this long."""
+HOLDER_MS = 90_000
+"""The news that a holder is back waits for this long, in which its services usually start."""
 
 
 @frozen(kw_only=True)
@@ -86,6 +89,45 @@ def is_alerting(line: Event) -> bool:
 
 def _is_planned(cause: Cause) -> bool:
     return isinstance(cause, causes.BySwitchover) and isinstance(cause.cause, causes.PLANNED)
+
+
+def is_return_to_holder(failover: Failover) -> bool:
+    return all(
+        isinstance(each, causes.BySwitchover) and isinstance(each.cause, causes.HoldsData)
+        for each in failover.causes
+    )
+
+
+def belongs_to_outage(line: Event, *, is_open: bool, was_told: bool) -> bool:
+    """Return whether the line is a move that adds nothing to the messages about an outage.
+
+    Suppose that the holder of the data dies. The outage is told at once. The record of the failover
+    follows a minute later, since it waits in vain for the services, and is no news by then. The
+    move back to the holder says how long the outage has lasted. If the holder was only patched,
+    nobody was told of an outage, and neither move is news.
+
+    `is_open` says that the history has an open outage, and `was_told` that the last message has
+    said that clients are not served.
+    """
+    failover = what_happened(line)
+    if not isinstance(failover, Failover):
+        return False
+    if failover.down and is_open:
+        return was_told or all(map(_is_planned, failover.causes))
+    return is_return_to_holder(failover) and not was_told
+
+
+def awaits_holder(unread: Sequence[Event], history: Sequence[Event], now_ms: int) -> bool:
+    """Return whether all the news is that a holder is back, for which services still wait.
+
+    The outage is about to end, and one message can then tell of both.
+    """
+    lines = [*filter(is_alerting, unread)]
+    if not all(map(is_return, lines)) or now_ms >= lines[0].time_ms + HOLDER_MS:
+        return False
+    faults = (each.condition.read(DataElsewhere) for each in open_conditions(history))
+    holders = {each.holder for each in faults if each}
+    return all(line.node_id in holders for line in lines)
 
 
 def may_wait(unread: Sequence[Event], history: Sequence[Event], now_ms: int) -> bool:

@@ -21,7 +21,15 @@ from nefia.alerts.courier import Courier
 from nefia.alerts.last_word import LastWord, name_of
 from nefia.alerts.lost_quorum import LostQuorum
 from nefia.alerts.message import Message
-from nefia.alerts.news import News, is_alerting, may_wait, news_in, waited_ms
+from nefia.alerts.news import (
+    News,
+    awaits_holder,
+    belongs_to_outage,
+    is_alerting,
+    may_wait,
+    news_in,
+    waited_ms,
+)
 from nefia.alerts.situation import Situation, situation_of
 from nefia.base.clock import LogThrottle, NodeClock, Stopwatches, sleep
 from nefia.base.errors import NefiaError, ServiceFailed
@@ -128,7 +136,7 @@ class Reporter:
             is_waiting = any(map(is_alerting, lines))
             if not is_waiting:
                 self._cursor = lines[-1].number if lines else self._cursor
-            elif not may_wait(lines, self._node.machine.history_after(0), self._now_ms):
+            elif not self._may_wait(lines):
                 return
             if self._channels.now.for_messages and self._last_word.may_change():
                 if await self._last_word.is_outdated():
@@ -136,6 +144,11 @@ class Reporter:
             elif not is_waiting:
                 await applied.wait()
             await sleep(self._clock, LOOK_SECONDS)
+
+    def _may_wait(self, lines: list[Event]) -> bool:
+        history = self._node.machine.history_after(0)
+        now_ms = self._now_ms
+        return may_wait(lines, history, now_ms) or awaits_holder(lines, history, now_ms)
 
     @property
     def _now_ms(self) -> int:
@@ -177,7 +190,8 @@ class Reporter:
             await self._last_word.note(await situation_of(self._node), is_correction=False)
         await self._until_settled()
         situation = await situation_of(self._node, channels.cluster)
-        lines = self._unread()
+        outage = {"is_open": bool(situation.open_outages), "was_told": self._last_word.was_bad}
+        lines = [each for each in self._unread() if not belongs_to_outage(each, **outage)]
         newest = self._node.machine.history_after(0)[-1]
         # The term is a part of the key, because `recover` may reuse a line's number.
         key = f"{self._node.cluster_id}-{newest.term}-{newest.number}"

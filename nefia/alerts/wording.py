@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from nefia.alerts.message import MAX_BODY_CHARACTERS, MAX_TITLE_CHARACTERS, Message, Tone
-from nefia.alerts.news import News
+from nefia.alerts.news import News, is_return_to_holder
 from nefia.alerts.phrases import headline_of, safe, sentence_of, step_of
 from nefia.alerts.situation import Clients, Situation, is_crashing
 from nefia.api.history import Failover
@@ -59,7 +59,7 @@ def report(situation: Situation, news: News) -> Message:
     if situation.is_last_majority:
         opening.append(LAST_MAJORITY)
     head = [" ".join(opening)]
-    if news.failovers and not begun:
+    if news.failovers and not (begun or is_return_to_holder(news.failovers[-1])):
         last = news.failovers[-1]
         logs = "the machines' logs" if last.downtime_ms is None else f"{last.old}'s log"
         head.append(f"To find the cause, run nefia cluster history, and read {logs}.")
@@ -113,9 +113,14 @@ def _headline(situation: Situation, news: News, items: Sequence[_Item]) -> str:
         return f"the services were down for {_pause(longest)}"
     if news.begun:
         more = f" (and {len(news.begun) - 1} more)" if len(news.begun) > 1 else ""
-        return items[0].headline + more
-    change = _change(situation, news, items)
-    return f"{_BAD_HEADLINES[situation.clients]} ({change})" if situation.clients.is_bad else change
+        change = items[0].headline + more
+    else:
+        change = _change(situation, news, items)
+    # During an outage, the title says what clients see, unless the news is that very outage.
+    is_outage = any(it.key in situation.holding and situation.hits_clients(it) for it in news.begun)
+    if situation.clients.is_bad and not is_outage:
+        return f"{_BAD_HEADLINES[situation.clients]} ({change})"
+    return change
 
 
 def _change(situation: Situation, news: News, items: Sequence[_Item]) -> str:

@@ -20,6 +20,7 @@ from nefia.api.remarks.answers import DevicesSilent, NetworkSilent
 from nefia.api.remarks.dns import GroupWithoutDns
 from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit, ServiceDown
 from nefia.api.remarks.gateways import GatewayWithoutNat
+from nefia.api.remarks.node import LowDisk
 from nefia.api.remarks.ports import PortDiverted
 from nefia.api.remarks.tunnels import EndpointsUnresolved
 from nefia.api.services import ServiceStatus
@@ -201,7 +202,16 @@ def test_each_condition_has_a_whole_title_and_a_sentence_that_says_something():
 
 def test_long_names_do_not_push_the_point_out_of_a_title():
     down = LocatedCondition("", ServiceDown("s" * 100, "waiting", "node-2").coded())
-    assert told(begun=[down], now={"cluster": "c" * 200}).title.endswith("ccc...: service down")
+    message = told(service("s" * 100, "waiting"), begun=[down], now={"cluster": "c" * 200})
+    assert message.title.endswith("ccc...: service down")
+
+
+@pytest.mark.parametrize("now", [{}, {"holding": {}}], ids=["it holds", "last known"])
+def test_in_an_outage_the_title_says_what_clients_see(now):
+    low_disk = LocatedCondition("node-3", LowDisk(1 << 20, 1 << 34).coded())
+    title = told(service("wireguard", "waiting"), begun=[low_disk], now=now).title
+    assert title.startswith("office: clients are not fully served (")
+    assert "node-3" in title
 
 
 def test_an_end_that_is_held_back_is_not_the_present():

@@ -119,6 +119,7 @@ class JobNotRun(Notice, tag="job_not_run"):
     scope = "cluster"
     is_replicated = True
     subject_fields = ("queue",)
+    follows_from = ("service_down",)
     queue: Public[str]
     task: int
     """The id of the oldest task that waits."""
@@ -208,6 +209,7 @@ class QueueNotServed(Notice, tag="queue_not_served"):
     scope = "cluster"
     is_replicated = True
     subject_fields = ("queue",)
+    follows_from = ("service_down",)
     queue: Public[str]
     task: int
     """The id of the first task that waits."""

@@ -59,10 +59,14 @@ class MemberFaults:
                 yield unfit
 
     def is_fit(self, node_id: str) -> bool:
-        """Return whether the member has shown that it is eligible."""
+        """Return whether the member has shown that it is eligible, or would be without a drain."""
         health = self._health
         eligibility = self._raft.eligibility.get(node_id, UNKNOWN)
         is_sound = eligibility.ability.is_eligible or eligibility.lacks_only_role
+        if eligibility.ability is Ability.DRAINED:
+            report = health.report_of(node_id)
+            lacks_services = report is None or bool(health.missing_services(report))
+            is_sound = not (lacks_services or health.has_failed(node_id))
         return is_sound and health.is_examined(node_id) and node_id not in health.stalled
 
     def _unreachable(self, node_id: str) -> LocatedCondition:
@@ -79,10 +83,11 @@ class MemberFaults:
             subject=(node_id,),
             event=events.Unreachable(limit),
             is_lasting=node_id in followers.silent(self._raft, now, limit),
-            alerts=now >= since + self._excused_seconds(node_id),
+            alerts=now >= since + self.excused_seconds(node_id),
         )
 
-    def _excused_seconds(self, node_id: str) -> float:
+    def excused_seconds(self, node_id: str) -> float:
+        """Return for how long the member may be away without an alert, since that is planned."""
         if node_id in self._health.placement.drained:
             return MAINTENANCE_SECONDS
         return STOPPED_SECONDS if node_id in self._stopped else 0.0

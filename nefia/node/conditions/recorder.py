@@ -11,8 +11,11 @@ its first minutes, and after half an hour only two an hour.
 import math
 from collections import defaultdict
 
+from attrs import evolve
+
 from nefia.api.history import ConditionBegan, ConditionChange, ConditionEnded, ConditionKey
 from nefia.api.remarks import Coded, declaration_of
+from nefia.api.remarks.data import DataElsewhere
 from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit
 from nefia.api.remarks.node import NoStandbyReady
 from nefia.base.clock import next_tick
@@ -33,6 +36,10 @@ RELEARN_SECONDS = 60.0
 started with the leadership, and need time to find it again."""
 AFTERMATH_SECONDS = 20.0
 """A condition that `follows_from` another is not recorded until this long after the other's end."""
+PLANNED_OUTAGE_SECONDS = 900.0
+"""Services that wait for a holder in maintenance alert after this long at the latest."""
+RETURN_SECONDS = 60.0
+"""The time that the services get to follow a holder whose maintenance is over."""
 QUIET_SECONDS = (0.0, 60.0, 60.0, 600.0, 600.0, 3600.0)
 """The least time since a condition's last end, by how often it has ended in `FLAPPING_MS`."""
 FLAPPING_MS = 6 * 3600_000
@@ -69,6 +76,9 @@ class ConditionRecorder:
         self._last_seen: dict[ConditionKey, tuple[Coded, int]] = {}
         """The newest wording of each open condition that this leader has seen, and its time."""
         self._gone_since: dict[ConditionKey, float] = {}
+        self._first_seen_at: dict[ConditionKey, float] = {}
+        self._excused_until: dict[ConditionKey, float] = {}
+        """For each present condition that is due to planned maintenance, when it alerts anyway."""
         self._announced_at: dict[ConditionKey, float] = {}
         """When the own event of each present or open condition was last recorded. The event of a
         condition that is missing here is due."""
@@ -97,7 +107,10 @@ class ConditionRecorder:
         self._code_seen_at |= {each.condition.code: now for each in holding.values()}
         for key in self._announced_at.keys() - holding.keys() - self._open.by_key.keys():
             del self._announced_at[key]
-        for key, present in holding.items():
+        self._note_excuses(holding)
+        for key, found in holding.items():
+            is_excused = now < self._excused_until.get(key, now)
+            present = evolve(found, alerts=False) if is_excused else found
             self._gone_since.pop(key, None)
             if known := self._open.by_key.get(key):
                 if key not in self._last_seen:  # A predecessor has announced it.
@@ -139,6 +152,21 @@ class ConditionRecorder:
         return found
 
     # Beginnings.
+
+    def _note_excuses(self, holding: dict[ConditionKey, LocatedCondition]) -> None:
+        """Services that wait for their holder alert no sooner than its absence would.
+
+        Suppose that an operator drains the holder, or reboots it. The services with data are then
+        down as planned. They stay excused for a moment once the holder is back, until they move.
+        """
+        now = self._clock.now()
+        self._first_seen_at = {key: self._first_seen_at.get(key, now) for key in holding}
+        self._excused_until = {key: at for key, at in self._excused_until.items() if key in holding}
+        for key, present in holding.items():
+            fault = present.condition.read(DataElsewhere)
+            if fault and (seconds := self._members.excused_seconds(fault.holder)):
+                limit = self._first_seen_at[key] + min(seconds, PLANNED_OUTAGE_SECONDS)
+                self._excused_until[key] = min(limit, now + RETURN_SECONDS)
 
     def _is_consequence(self, present: LocatedCondition) -> bool:
         since = self._clock.now() - AFTERMATH_SECONDS
