@@ -90,7 +90,7 @@ class ScriptedGuard(StubGuard):
 class Deployments(Cluster):
     """Three servers with the operator key, each on a host of its own."""
 
-    def __init__(self, directory, nursery, network, patch):
+    def __init__(self, directory, nursery, network, patch, has_witness):
         super().__init__(directory, nursery, new_ca(), timedelta(), 0)
         directory.chmod(0o755)  # Otherwise a way back would name each script as private.
         self.network = network
@@ -115,10 +115,11 @@ class Deployments(Cluster):
         patch.setattr(Daemon, "_keep_guard", lambda *it, **named: self._keep_guard(*it, **named))
         key = (self.members[0].directory / OPERATOR_KEY).read_bytes()
         write_files(self.members[-1].directory, {OPERATOR_KEY: key})
+        self.servers = self.members[:-1] if has_witness else self.members
         for number, member in enumerate(self.members, 1):
             member.host = f"127.0.0.{number}"
             member.address = member.address.replace("127.0.0.1", member.host)
-            member.configure()
+            member.configure(may_lead=member in self.servers)
             member.directory.chmod(0o755)
             self._change(member, lambda settings: settings["cluster"].update(raft=TIMEOUTS))
 
@@ -172,7 +173,10 @@ class Deployments(Cluster):
         self._change(member, change)
 
     async def config(self, member, *words):
-        return await nefia(member.setup.config, "config", *words)
+        return await self.command(member, "config", *words)
+
+    async def command(self, member, *words):
+        return await nefia(member.setup.config, *words)
 
     async def deploy(self, member, script, *options, name="web", **keys):
         self.edit(member, name, script, **keys)
@@ -214,14 +218,14 @@ class Deployments(Cluster):
 
 
 @asynccontextmanager
-async def deployments(**services):
+async def deployments(*, has_witness=False, **services):
     """Yield a cluster whose good version 1 has `dns`, `web` and any other of the `services`,
     each with these further keys."""
     directory = Path(tempfile.mkdtemp(prefix="nefia-"))  # A socket's path must be short.
     try:
         with simulated_machine() as network, pytest.MonkeyPatch.context() as patch:
             async with trio.open_nursery() as nursery:
-                site = Deployments(directory, nursery, network, patch)
+                site = Deployments(directory, nursery, network, patch, has_witness)
                 first, *others = site.members
                 for member in site.members:
                     await site.start(member)
