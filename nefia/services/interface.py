@@ -325,7 +325,9 @@ class VersionSource:
         """Record what the cluster must know before a start. Return why it may not begin, or ""."""
         return ""
 
-    def takes_blame(self, name: str, error: str, *, is_replaced: bool, has_run: bool) -> bool:
+    def takes_blame(
+        self, name: str, error: str, *, is_replaced: bool, was_ever_ready: bool
+    ) -> bool:
         """Note a service's failure. Return True if a version is to blame, and not this node.
 
         `is_replaced` says that a reload has come since the start of what has failed.

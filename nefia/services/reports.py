@@ -69,7 +69,7 @@ class Reports:
         self._history.failed(each)
         is_replaced = each.files is not Files.CURRENT or each not in self._supervisor().all
         if self._versions.takes_blame(
-            each.name, each.error, is_replaced=is_replaced, has_run=each.has_run
+            each.name, each.error, is_replaced=is_replaced, was_ever_ready=each.has_run
         ):
             return  # Another node would run the same files. Going back is the remedy.
         on_failure = self._on_failure_of(each)

@@ -233,3 +233,15 @@ def test_mounts_and_build_contexts_are_only_compared(compose):
     web = {"build": {"context": "/srv/shop"}, "volumes": mounts}
     compose.resolves(services={"web": web, "tool": {"build": {"context": "https://a.test/a.git"}}})
     assert [*compared_files(compose.service)] == ["/srv/a$b.conf", "/srv/shop"]
+
+
+@as_root
+@pytest.mark.parametrize(("name", "is_replaced"), [("A", True), ("B", False)])
+def test_a_variable_that_an_override_sets_again_is_replaced(open_directory, name, is_replaced):
+    files = dict.fromkeys(("web.env", "password", "nginx.conf"), "A=1")
+    config = node(open_directory, **{"compose.yaml": NAMING}, **files)
+    good = PushPlan.of(config, Bundle.decode(pack(config, b"")))
+    override = f"services: {{web: {{environment: {{{name}: '2'}}}}}}"
+    (open_directory / "shop/compose.override.yaml").write_text(override)
+    pushed = PushPlan.of(config, Bundle.decode(pack(config, b"")))
+    assert bool(replaced_secrets(config, good, pushed).changed_in) == is_replaced

@@ -50,6 +50,18 @@ async def test_a_dependant_that_was_down_before_fails_no_push():
         assert (await site.deploy(standby, "good 2", name="dns")).exit_code == 0
 
 
+@pytest.mark.release
+async def test_an_edit_on_a_standby_does_not_bring_a_broken_service_into_the_trial():
+    async with deployments(web=STAYS) as site:
+        leader, standby, other = site.members
+        site.broken.add("web")
+        site.guards[leader.id].services[-1].fail()
+        site.edit(other, "web", "good by hand")
+        await other.daemon._reload()
+        pushed = await site.deploy(standby, "good 2", name="dns")
+        assert pushed.exit_code == 0, pushed.output
+
+
 async def test_the_way_back_fails_over_if_the_service_cannot_start_on_the_leader():
     async with deployments() as site:
         leader, standby, _ = site.members
@@ -342,5 +354,7 @@ async def test_a_worker_that_fails_every_task_fails_its_trial(was_failing):
             await fail_tasks()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(work)
-            pushed = await site.deploy(standby, "good 2")
-        assert pushed.exit_code == (0 if was_failing else EXIT_REVERTED), pushed.output
+            pushed = await site.deploy(standby, "good 2", "--no-revert")
+        assert pushed.exit_code == (0 if was_failing else 1), pushed.output
+        repeated = await site.config(standby, "push", "--yes", "--no-revert")
+        assert repeated.exit_code == pushed.exit_code, repeated.output

@@ -11,6 +11,7 @@
 
 import os
 from contextlib import asynccontextmanager
+from itertools import permutations
 from random import Random
 
 import pytest
@@ -64,7 +65,10 @@ class Operator:
                 members = (await leader.ask("members"))["members"]
                 is_fit = all(each["fitness"] in ("fit", "witness") for each in members)
                 versions = {it.node.status().config_version.node for it in site.servers}
-                if is_fit and len(versions) == 1 and site.serving() == self.scripts:
+                pairs = permutations(site.members, 2)
+                is_connected = all(one.node.certificate_of(other.id) for one, other in pairs)
+                is_ready = is_fit and is_connected and len(versions) == 1
+                if is_ready and site.serving() == self.scripts:
                     return leader
                 await trio.sleep(5)
 

@@ -22,6 +22,7 @@ class Site:
     def __init__(self):
         self.driver = Driver()
         self.versions = {}
+        self.down = set()
         self.push(db="1", shop="1", mail="1", migrating=("shop",))
         self.driver.do(NoteMigration(1, "shop", only_begins=True))
         self.driver.do(NoteMigration(1, "shop"))
@@ -66,7 +67,7 @@ class Site:
             no_revert=no_revert,
             migrating=migrating,
             changes=changes,
-            dependants=("shop",) if "db" in tried else (),
+            dependants=("shop",) if "db" in tried and "shop" not in {*tried, *self.down} else (),
         )
         self.driver.do(command)
         self.versions[step.version] = files
@@ -109,6 +110,7 @@ def test_the_example_of_the_rule(site):
     assert site.files == {"db": "2", "shop": "1", "mail": "3"}
     assert site.unproven() == {"db": (1, 2), "shop": (2, 2)}
 
+    site.down = {"shop"}
     site.push(db="6")
     assert "version 2 was pushed with --no-revert" in site.end("db crashes")
 
@@ -116,6 +118,54 @@ def test_the_example_of_the_rule(site):
     site.end(recovered=("shop",))
     assert site.unproven() == {}
     assert site.trials.failures == []
+
+
+def test_a_service_that_runs_does_not_pass_while_one_that_failed_with_it_is_down(site):
+    site.push(db="2", no_revert=True)
+    site.end("shop crashes")
+    site.push(mail="3")
+    site.end(recovered=("db",))
+    assert site.unproven().keys() == {"db", "shop"}
+
+
+def test_dependants_stay_failed_until_all_changes_of_their_trial_are_undone(site):
+    site.push(db="2", mail="2", no_revert=True)
+    site.end("shop crashes")
+    site.down = {"shop"}
+    site.push(mail="1")
+    site.end(recovered=("db",))
+    assert site.unproven().keys() == {"db", "shop"}
+    site.push(db="1")
+    assert site.unproven() == {}
+    assert "shop" in site.trials.current.services
+
+
+def test_a_dependant_that_has_only_failed_beside_others_counts_for_the_next_push(site):
+    site.push(db="2", mail="2", no_revert=True)
+    site.end("mail crashes")
+    site.push(db="3")
+    assert site.trials.current.services == ("db", "shop")
+
+
+def test_code_whose_migration_has_never_succeeded_migrates_even_after_later_code(site):
+    def migrate(*, succeeds):
+        site.driver.do(NoteMigration(site.trials.newest_version, "shop", only_begins=True))
+        if succeeds:
+            site.driver.do(NoteMigration(site.trials.newest_version, "shop"))
+
+    site.push(shop="2", migrating=("shop",))
+    migrate(succeeds=False)
+    site.end("migrate fails")
+    site.end()
+    site.push(shop="4", migrating=("shop",))
+    migrate(succeeds=True)
+    site.end()
+    site.push(shop="2", migrating=("shop",))
+    assert site.trials.current.unmigrated == ("shop",)
+    migrate(succeeds=True)
+    site.end()
+    site.push(shop="4", migrating=("shop",))
+    assert site.trials.current.unmigrated == ()
 
 
 def test_a_way_back_leaves_no_service_on_trial(site):
@@ -243,12 +293,15 @@ def test_random_pushes_go_back_only_to_what_has_passed(seed):
                 judge()
             return
         failed = [each.service for each in site.trials.unproven if each.failed_in]
-        recovered = tuple(filter(works, failed))
-        site.end(recovered=recovered)
+        site.end(recovered=tuple(filter(works, failed)))
+        recovered = [name for name in failed if name not in site.unproven()]
+        assert all(map(works, recovered))
         passed.update({name: site.files[name] for name in (*trial.services, *recovered)})
         ever_passed.update(passed.items())
 
     for number in range(25):
+        if site.trials.open is None:
+            site.down = {name for name in NAMES if not works(name)}
         if random.random() < 0.15 and (good := site.trials.last_good()):
             assert site.versions[good].items() <= ever_passed
             site.push(**site.versions[good])

@@ -19,19 +19,35 @@ def variables_in(text: bytes) -> set[object]:
     A file that cannot be read counts as one secret.
     """
     with suppress(Exception):  # For a faulty file, the parser raises errors of many kinds.
-        return {found for document in _documents(text) for found in _variables(document)}
+        documents = _documents(text)
+        return {it for each in documents for it in (*_assignments(each), *_sources(each))}
     return {text}
 
 
-def _variables(document: dict[str, Any]) -> Iterator[object]:
-    for name, loaded in mapping_of(document.get("services")).items():
+def assignments_in(text: bytes) -> set[tuple[str, str]]:
+    """Return the names and values of the variables that the file itself sets."""
+    with suppress(Exception):
+        return {(name, value) for it in _documents(text) for _, name, value in _assignments(it)}
+    return set()
+
+
+def _assignments(document: dict[str, Any]) -> Iterator[tuple[str, str, str]]:
+    """Yield each variable's container, name and value."""
+    for container, loaded in mapping_of(document.get("services")).items():
         part = mapping_of(loaded)
         for written in (part.get("environment"), mapping_of(part.get("build")).get("args")):
-            if isinstance(written, list):
-                yield from ((name, *str(each).partition("=")[::2]) for each in written)
-            yield from ((name, key, str(value)) for key, value in mapping_of(written).items())
-        files = part.get("env_file") or []
-        yield from ((name, str(each)) for each in (files if isinstance(files, list) else [files]))
+            for line in written if isinstance(written, list) else ():
+                name, _, value = str(line).partition("=")
+                yield container, name, value
+            for name, value in mapping_of(written).items():
+                yield container, name, str(value)
+
+
+def _sources(document: dict[str, Any]) -> Iterator[tuple[str, str]]:
+    for container, part in mapping_of(document.get("services")).items():
+        files = mapping_of(part).get("env_file") or []
+        for each in files if isinstance(files, list) else [files]:
+            yield container, str(each)
     for name, source in mapping_of(document.get("secrets")).items():
         yield name, str(source)
 

@@ -18,7 +18,7 @@ from attrs import define, field
 from nefia.base.encodings import decode_text
 from nefia.base.env_file import parse_env_file
 from nefia.config.compose.named_files import Role, roles_of_files
-from nefia.config.compose.variables import variables_in
+from nefia.config.compose.variables import assignments_in, variables_in
 from nefia.config.files.sets import Entry
 from nefia.config.kinds import kind_of
 from nefia.config.loader import services_in_text
@@ -41,10 +41,15 @@ def _tunnel_keys(content: bytes) -> set[object]:
 
 
 def _lines(content: bytes) -> set[object]:
-    """For tokens, headers and variables. Of two lines that assign one name, the last counts."""
+    """For tokens, headers and variables."""
+    return set(_assignments(content).items())
+
+
+def _assignments(content: bytes) -> dict[str, str]:
+    """Of two lines that assign one name, the last counts. A line without `=` is only a name."""
     lines = (line.strip() for line in decode_text(content, "replace").splitlines())
     parts = (line.partition("=") for line in lines if line and not line.startswith("#"))
-    return set({name: value for name, _, value in parts}.items())
+    return {name: value for name, _, value in parts}
 
 
 def _whole(content: bytes) -> set[object]:
@@ -99,8 +104,34 @@ def replaced_secrets(config: Config, old: PushPlan, new: PushPlan) -> Replaced:
             now = _content(new, path)
             if was is not None and was != now and not read(was) <= read(now or b""):
                 found.changed_in.append(path)
+        if not found.changed_in and _overrides(old, service, new, coming.get(service.name)):
+            found.changed_in.append(f"the variables of {service.name}")
     settings = secret_settings(old).items() - secret_settings(new).items()
     found.changed_in += sorted({f"{key} of {name}" for (name, key), _ in settings})
+    return found
+
+
+def _overrides(old: PushPlan, was: ServiceConfig, new: PushPlan, now: ServiceConfig | None) -> bool:
+    """Return whether a project's variable has got a second value, as in an override file.
+
+    No single file has then lost anything, but the way back would still revive the first value.
+    """
+    if not (isinstance(was, ComposeConfig) and isinstance(now, ComposeConfig)):
+        return False
+    before = _project_variables(old, was)
+    after = _project_variables(new, now)
+    added = {name for name, value in after - before if value}
+    return any(name in added for name, _ in before & after)
+
+
+def _project_variables(plan: PushPlan, project: ComposeConfig) -> set[tuple[str, str]]:
+    found = set(project.env)
+    for path, read in _secret_files(plan, project):
+        content = _content(plan, path) or b""
+        if read is variables_in:
+            found |= assignments_in(content)
+        elif read is _lines:
+            found |= _assignments(content).items()
     return found
 
 

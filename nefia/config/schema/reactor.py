@@ -68,8 +68,6 @@ _OWN_HEADERS = (
     "Transfer-Encoding",
 )
 
-"""Header names and values follow RFC 9110, section 5."""
-
 SEVERITIES = ("debug", "info", "warning", "error", "critical")
 """From the least to the most severe."""
 DEFAULT_SEVERITY = "info"

@@ -49,6 +49,7 @@ HIDDEN_FROM_DAEMON = ("/tmp", "/var/tmp")
 """Its unit has PrivateTmp=."""
 HEADER_NAME = re.compile(r"[\w!#$%&'*+.^`|~-]{1,128}", re.ASCII)
 HEADER_VALUE = re.compile(r"[ -~]{1,8192}")
+"""Header names and values follow RFC 9110, section 5."""
 
 
 def header_value(raw: Scalar) -> str:

@@ -37,13 +37,14 @@ class Coverage:
     awaited: frozenset[str] = frozenset()
     """All that must serve for the version to pass."""
     changed: frozenset[str] = frozenset()
-    """Those of them that differ from what has last passed. A way back has none."""
+    """Those of them that differ from what has last passed. A way back's own are not among them."""
     dependants: frozenset[str] = frozenset()
     """Those of them that only need a changed service, or restart with one."""
     with_new_needs: frozenset[str] = frozenset()
     """The changed services whose wait for their start may be the version's fault."""
     down_before: frozenset[str] = frozenset()
-    """The services that have failed with an earlier version. They may pass, but fail nothing."""
+    """The services that have failed with an earlier version. Their failures do not fail this one.
+    If they now run steadily, they pass."""
 
     @classmethod
     def of(cls, trial: Trial, unproven: Iterable[Unproven]) -> Coverage:
@@ -51,9 +52,11 @@ class Coverage:
         waiting = [each for each in entries if not each.failed_in]
         dependants = frozenset(each.service for each in waiting if not each.changed_in)
         awaited = dependants.union(trial.pending)
-        if trial.replaces:
-            return cls(awaited)
         changed = [each for each in waiting if each.changed_in and each.service in awaited]
+        if trial.replaces:
+            # A way back may leave a stopped service with files that no trial has seen yet.
+            untried = (it.service for it in changed if it.changed_in != trial.version)
+            return cls(awaited, changed=frozenset(untried).intersection(trial.stopped))
         return cls(
             awaited,
             changed=frozenset(each.service for each in changed),
@@ -74,9 +77,9 @@ class Verdict:
     stopped: tuple[str, ...] = ()
     """The services that were not tried. Without any, and without an error, it is good."""
     has_run: bool = False
-    """A service that the version has changed has passed."""
+    """At least one service that the version has changed has passed."""
     recovered: tuple[str, ...] = ()
-    """Those of `Coverage.down_before` that have passed."""
+    """Those of `Coverage.down_before` that have passed, or that are no longer configured."""
 
 
 class Judge:
@@ -146,7 +149,8 @@ class Judge:
         self._ready_since = max(min(self._ready_since, now), last_start)
         if now < self._ready_since + STEADY_SECONDS:
             return None
-        return Verdict("", stopped, has_run, tuple(each.name for each in recovering))
+        removed = coverage.down_before - {each.name for each in services}
+        return Verdict("", stopped, has_run, (*(it.name for it in recovering), *sorted(removed)))
 
     def wait(self, now: float, *, stalled_by: str = "", paused_by: str = "") -> Verdict | None:
         """Note that the version does not run yet.

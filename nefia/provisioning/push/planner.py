@@ -94,7 +94,9 @@ class TrialPlanner:
         pushed = await self._compare(data, version, changed, changed)
         on_trial = {each.service for each in passing.on_trial(pushed.unproven)}
         stopped = set(trial.stopped if trial else ())
-        names = {*changed} | (on_trial - stopped) or on_trial
+        names = {*changed} | (on_trial - stopped)
+        if not names:  # Only the start of a stopped service can make it fail.
+            names = on_trial
         to = pushed.step.before
         if names:
             to = passing.version_to_go_back_to(before, names, pushed.step)

@@ -330,8 +330,10 @@ class Sender:
         if trial.fallback:  # A witness could submit the signature if this push failed.
             await self._store(trial.fallback.after(trial.version), stored, seconds)
         _log.info("push_stored", version=trial.version, members=[*stored])
-        # A server may have loaded something else than the version in force, or have a new image.
-        reloaded = {name for each in stored.values() for name in each.lines}
+        # The services may run on something else than the version in force, or have a new image.
+        leader = stored.get(self._node().leader_id or "")
+        answers = [leader] if leader and trial.version > 1 else stored.values()
+        reloaded = {name for each in answers for name in each.lines}
         trial = await self._planner.completed(trial, reloaded)
         await self._commit(trial)
         return Pushed(trial.version, [], {}, services=[*trial.services])

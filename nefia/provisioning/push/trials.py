@@ -165,9 +165,7 @@ class TrialKeeper(VersionSource):
             return verdict
         faults = {}
         for name in sorted({*judge.coverage.changed, *verdict.recovered} - {*verdict.stopped}):
-            # A worker that has failed with an earlier version has failed its tasks since then.
-            since_ms = 0 if name in verdict.recovered else trial.pushed_ms
-            if fault := self._unreached(trial, name) or self._failing_tasks(name, since_ms):
+            if fault := self._unreached(trial, name) or self._failing_tasks(name):
                 faults[name] = fault
         errors = [f"{name}: {it}" for name, it in faults.items() if name not in verdict.recovered]
         recovered = tuple(name for name in verdict.recovered if name not in faults)
@@ -178,8 +176,14 @@ class TrialKeeper(VersionSource):
         location = self._redirects.get(name)
         return redirected(location) if location and not trial.is_rollback else ""
 
-    def _failing_tasks(self, name: str, since_ms: int) -> str:
+    def _failing_tasks(self, name: str) -> str:
+        """A repeated push goes by the one that has brought the files, and so excuses nothing."""
         node = self._node
+        unproven = self._table.find_unproven(name)
+        if unproven is None or not unproven.changed_in:
+            return ""
+        pushed = self._table.records.get(unproven.changed_in)
+        since_ms = pushed.pushed_ms if pushed else 0
         started = self._outside.clock.now() - node.services.running_seconds(name)
         started_ms = node.replica.cluster_ms(started)
         workers = (each for each in self._config().services if each.name == name)
@@ -246,7 +250,9 @@ class TrialKeeper(VersionSource):
 
     # A service's failures and checks.
 
-    def takes_blame(self, name: str, error: str, *, is_replaced: bool, has_run: bool) -> bool:
+    def takes_blame(
+        self, name: str, error: str, *, is_replaced: bool, was_ever_ready: bool
+    ) -> bool:
         trial = self._due()
         if trial:
             judge = self._judge_of(trial)
@@ -261,7 +267,7 @@ class TrialKeeper(VersionSource):
         # A failed version may have to stay, and would fail on the next node too. A move would also
         # end the later services that still run here, since there they would wait for this one.
         unproven = self._table.find_unproven(name)
-        return bool(unproven and (unproven.changed_in or unproven.failed_in) and not has_run)
+        return bool(unproven and (unproven.changed_in or unproven.failed_in) and not was_ever_ready)
 
     async def until_judged(self, name: str) -> None:
         """A retry would run a failed `migrate` again, and would only delay the way back."""

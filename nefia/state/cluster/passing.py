@@ -45,19 +45,21 @@ def after_changes(
     if not changes:
         return tuple(replace(each, failed_in=0) for each in unproven)
     found = {each.service: each for each in unproven}
-    undone_trials = set()
+    restored = set()
+    changed = [each for each in found.values() if each.changed_in]
     for change in changes:
         name = change.service
         was = found.pop(name, None) or Unproven(name, passed_with=step.before, changed_in=0)
         if _restores(change, was) and not change.keeps_variables:
-            undone_trials.add(was.failed_in)
+            restored.add(name)
             continue
         has_new_needs = was.has_new_needs or change.has_new_needs
         found[name] = replace(
             was, changed_in=step.version, failed_in=0, has_new_needs=has_new_needs
         )
-    # The dependants that were tried with a restored service are again as they were when they
-    # passed.
+    # Once all changes of a trial are undone, its dependants are as they were when they passed.
+    undone_trials = {each.failed_in for each in changed if each.service in restored}
+    undone_trials -= {each.failed_in for each in changed if each.service not in restored}
     kept = [
         each for each in found.values() if each.changed_in or each.failed_in not in undone_trials
     ]
@@ -73,13 +75,15 @@ def with_dependants(
 ) -> tuple[Unproven, ...]:
     """Add the dependants, unless no changed service awaits a verdict.
 
-    Their own files have passed, so `version` itself has the files to go back to.
+    Their own files have passed, so `version` itself has the files to go back to. One that has only
+    failed together with others, and runs, is tried like the rest.
     """
     if not on_trial(unproven):
         return tuple(unproven)
     found = {each.service: each for each in unproven}
     for name in dependants:
-        found.setdefault(name, Unproven(name, passed_with=version, changed_in=0))
+        was = found.get(name) or Unproven(name, passed_with=version, changed_in=0)
+        found[name] = replace(was, failed_in=0)
     return tuple(found.values())[:MAX_TRIED_SERVICES]
 
 
@@ -89,13 +93,17 @@ def on_trial(unproven: Iterable[Unproven]) -> list[Unproven]:
 
 
 def after_success(
-    unproven: Iterable[Unproven], stopped: Collection[str], recovered: Collection[str]
+    unproven: Sequence[Unproven], stopped: Collection[str], recovered: Collection[str]
 ) -> tuple[Unproven, ...]:
-    """Return what has still not passed. Dependants are tried again with a stopped service."""
+    """Return what has still not passed. Dependants are tried again with a stopped service.
+
+    The services that have failed together pass only together, since one that runs may be the cause.
+    """
+    still_failing = {each.failed_in for each in unproven if each.service not in recovered}
 
     def has_passed(each: Unproven) -> bool:
         if each.failed_in:
-            return each.service in recovered
+            return each.failed_in not in still_failing
         if each.changed_in:
             return each.service not in stopped
         return not stopped
@@ -114,7 +122,7 @@ def after_failure(
 
 
 def version_to_go_back_to(before: Iterable[Unproven], names: Iterable[str], step: Step) -> int:
-    """Return the newest version since which none of these services has passed, or 0.
+    """Return the oldest of the versions with which these services have last passed, or 0.
 
     `before` are the unproven services of the version before the push. A service that has never
     passed has no files worth going back to, and so does not count.

@@ -175,6 +175,7 @@ class TrialTable(Table[int, Trial]):
         awaited = joined(
             push.services,
             (each.service for each in unproven),
+            (each.service for each in self.unproven if each.failed_in),
             push.dependants,
             _unfinished(before, is_repeated=not push.changes),
             unmigrated,
@@ -186,6 +187,7 @@ class TrialTable(Table[int, Trial]):
             unproven=unproven,
             last_migrations=last_migrations,
             pushed_ms=now,
+            never_migrated=self._never_migrated(push.changes, unmigrated),
         )
 
     def _way_back_from(self, failed: Trial) -> Trial:
@@ -211,6 +213,7 @@ class TrialTable(Table[int, Trial]):
             services=tuple(name for name in awaited if name not in still_failed),
             unproven=unproven,
             last_migrations=self._last_migrations(changes, step),
+            never_migrated=self._never_migrated(changes, unmigrated),
         )
 
     def _add(self, trial: Trial) -> None:
@@ -250,12 +253,26 @@ class TrialTable(Table[int, Trial]):
         Such a program may refuse the newer database, as after a version that was undone.
         """
         overtaken = {each.service for each in last_migrations}
-        return {
-            change.service
-            for change in changes
-            if change.service in overtaken
-            and any(change.service not in self.unmigrated(it) for it in change.same_code_in)
-        }
+        return {it.service for it in changes if it.service in overtaken and self._has_migrated(it)}
+
+    def _has_migrated(self, change: ServiceChange) -> bool:
+        """Return whether `migrate` has ever succeeded with the code that this change brings."""
+        twins = (self.records.get(version) for version in change.same_code_in)
+        return any(
+            twin is None or change.service not in (*twin.unmigrated, *twin.never_migrated)
+            for twin in twins
+        )
+
+    def _never_migrated(
+        self, changes: Sequence[ServiceChange], due: Sequence[str]
+    ) -> tuple[str, ...]:
+        before = self.current.never_migrated if self.current else ()
+        changed = {each.service for each in changes}
+        migrating = (each for each in changes if each.same_code_in or each.service in due)
+        return joined(
+            (name for name in before if name not in changed),
+            (each.service for each in migrating if not self._has_migrated(each)),
+        )
 
     def note_preparation(self, command: NotePreparation, _: int) -> Outcome:
         trial = self.current
@@ -281,6 +298,8 @@ class TrialTable(Table[int, Trial]):
             rest = tuple(it for it in trial.last_migrations if it.service != command.service)
             self.put(trial.version, replace(trial, last_migrations=rest))
             return TimeOutcome()
+        never_migrated = tuple(name for name in trial.never_migrated if name != command.service)
+        self.put(trial.version, replace(trial, never_migrated=never_migrated))
         # The schema is now as new as any earlier version needs it.
         for each in self.in_order():
             if command.service in each.unmigrated:

@@ -157,6 +157,9 @@ class Trial(Value, Record, frozen=True):
     """An operator has pushed the files of a kept version."""
     pushed_ms: Annotated[int, Since(13)] = 0
     """The cluster time of its push."""
+    never_migrated: Annotated[tuple[str, ...], Since(13)] = ()
+    """The services whose `migrate` has never succeeded with this very code. Unlike `unmigrated`,
+    that stays so when the migration of later code succeeds."""
 
     @property
     def pending(self) -> tuple[str, ...]:
@@ -167,7 +170,13 @@ class Trial(Value, Record, frozen=True):
         between("version", self.version, 1, limits.MAX_COUNTED - 1)
         between("pushed_ms", self.pushed_ms, 0, limits.MAX_TIME_MS)
         between("replaces", self.replaces, 0, self.version - 1)
-        for names in (self.services, self.prepared, self.unmigrated, self.stopped):
+        for names in (
+            self.services,
+            self.prepared,
+            self.unmigrated,
+            self.stopped,
+            self.never_migrated,
+        ):
             between("the number of services", len(names), 0, MAX_TRIED_SERVICES)
             for name in names:
                 validation.not_empty("service", name)

@@ -3,6 +3,7 @@
 from unittest.mock import Mock
 
 import pytest
+from msgspec.structs import replace
 
 from nefia.api.remarks.data import DataUndeclared
 from nefia.api.remarks.units import UnitNotReloaded
@@ -22,6 +23,7 @@ from nefia.provisioning.push.judge import (
 from nefia.provisioning.push.trials import TrialKeeper
 from nefia.state.cluster.placement import AUTO_FAILURES
 from nefia.state.queue.streaks import Streak
+from nefia.state.records import Trial, Unproven
 
 CRASH = "No module named 'stripe'"
 
@@ -156,6 +158,19 @@ def test_a_service_that_was_down_before_may_pass_but_fails_nothing(earlier_at, s
     coverage = covering("mail", down_before=["web"])
     found = verdict_on(lambda now: [service("running", name="mail"), earlier_at(now)], coverage)
     assert found == (seconds, Verdict(has_run=True, recovered=recovered))
+
+
+def test_a_removed_service_of_a_failed_version_has_recovered():
+    _, verdict = verdict_on(lambda now: [service("running")], covering("web", down_before=["old"]))
+    assert verdict.recovered == ("old",)
+
+
+def test_a_way_back_blames_only_a_stopped_service_with_untried_files():
+    unproven = [Unproven("shop", 1, changed_in=2), Unproven("web", 2, changed_in=4)]
+    way_back = Trial(4, ("shop", "web"), replaces=3)
+    assert Coverage.of(way_back, unproven).changed == set()
+    resumed = replace(way_back, state="untried", stopped=("shop", "web"))
+    assert Coverage.of(resumed, unproven).changed == {"shop"}
 
 
 def test_a_check_is_excused_only_while_another_service_restarts_for_the_push():
