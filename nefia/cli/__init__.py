@@ -13,6 +13,7 @@ the command that runs (`framework.LazyCommands`).
 """
 
 import gc
+import os
 import sys
 
 IMPORTED_OBJECTS = 100_000
@@ -23,9 +24,26 @@ imports' time. The daemon lives long, so it collects between its imports by itse
 """
 
 
+def _ignore_python_path() -> None:
+    """Take a service's PYTHONPATH out of this process's search path. Its children still get it.
+
+    That path is for the service's own program, and a library in it can break nefia's. If nefia
+    itself comes from there, as in a checkout, then so may its libraries, and the path stays.
+    """
+    import site
+
+    given = {os.path.abspath(each) for each in os.environ["PYTHONPATH"].split(os.pathsep)}
+    own = {*site.getsitepackages(), site.getusersitepackages(), os.path.dirname(os.__file__)}
+    foreign = given - own
+    if os.path.abspath(os.path.join(__file__, "../../..")) not in foreign:
+        sys.path[:] = [each for each in sys.path if os.path.abspath(each) not in foreign]
+
+
 def main() -> None:
     """Run the command in sys.argv and exit with its code."""
     gc.set_threshold(IMPORTED_OBJECTS)
+    if os.environ.get("PYTHONPATH") and not sys.flags.ignore_environment:
+        _ignore_python_path()
     if "daemon" in sys.argv[1:]:  # Before the imports, which take most of a daemon's start.
         from nefia.daemon.startup import defer_reloads
 

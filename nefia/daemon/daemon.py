@@ -598,7 +598,11 @@ class Daemon:
                     raft_addresses=self._addresses,
                     extensions=[each.extension for each in self._features.parts],
                     sockets=ServiceSockets(
-                        lambda: self._config, self._started_services, self._serve_service, nursery
+                        lambda: self._config,
+                        self._started_services,
+                        self._serve_service,
+                        nursery,
+                        node,
                     ),
                 )
                 nursery.start_soon(KnownPeers(self._config.state_dir, node.replica, members).run)

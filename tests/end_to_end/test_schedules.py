@@ -4,6 +4,8 @@ import json
 import os
 import subprocess
 import time
+from contextlib import suppress
+from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pytest
@@ -133,3 +135,36 @@ def test_a_run_by_hand_a_failure_and_a_stop(workdir, report):
         node.ok("service", "stop", "report")
         assert "nefia service start report" in node.cli("service", "run", "report").stderr
         assert node.cli("service", "run", "other").returncode != 0
+
+
+def test_an_idle_schedule_takes_under_a_mebibyte_and_a_failure_is_not_repeated(workdir):
+    def own_kib():
+        """Return the memory of each process that has one of this node's bells."""
+        found = []
+        for process in Path("/proc").glob("[0-9]*"):
+            with suppress(OSError):
+                command = (process / "cmdline").read_bytes()
+                if b"--bell=" in command and os.fsencode(workdir) in command:
+                    rollup = (process / "smaps_rollup").read_text()
+                    found.append(int(rollup.split("Pss:")[1].split()[0]))
+        return found
+
+    def declare(*run):
+        job = {"kind": "command", "run": run, "schedule": "0 0 29 2 *"}
+        jobs = [job | {"name": f"job-{number}"} for number in range(5)]
+        node.config.write_text(json.dumps(node.settings() | {"services": jobs}))
+
+    with machines(workdir, 1) as (_, [node]):
+        node.found([])
+        declare("true", "&&", "false")
+        assert "[sh, -c," in node.cli(*PUSH).stderr
+        declare("sh", "-c", f"true && false # {workdir}")
+        node.ok(*PUSH)
+        until(lambda: len(own_kib()) == 5, "all jobs wait")
+        assert max(own_kib()) < 1024
+        for number in ("1", "2"):
+            assert node.cli("service", "run", "job-0", "--wait").returncode == 1
+            assert node.call("queue_get", id=number)["task"]["attempt"] == 1
+            until(lambda: max(own_kib()) < 1024, "the worker is a shell again")
+        node.ok("service", "stop", "job-0")
+        assert len(own_kib()) == 4

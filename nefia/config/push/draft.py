@@ -20,6 +20,7 @@ from nefia.config.files.sets import contents_of, entries_of
 from nefia.config.kinds import kind_of
 from nefia.config.loader import load, services_in_text
 from nefia.config.push import bundle
+from nefia.config.push.bare_operators import require_no_bare_operator
 from nefia.config.push.bodies import body_named_by
 from nefia.config.push.bundle import Bundle, Origin, digest_of
 from nefia.config.push.changes import describe
@@ -91,6 +92,7 @@ def draft(
         data = staged or bundle.pack(config, source.salt, _origin(node_id, source), keeps_body=True)
         places = places_by_service(config.services)
         local = local_data_of(config.services)
+        require_no_bare_operator(config, running)
         if before and not source.force:
             _require_still_copied(config, before)
             _require_built(config, before, Bundle.decode(data))

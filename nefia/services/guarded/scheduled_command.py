@@ -2,12 +2,17 @@
 
 The guard sees an ordinary worker. So a run has the service's user, variables, confinement and
 fence, a planned stop waits for it, and two runs never overlap. `node.schedules` pushes the tasks.
+
+While no run is due, that process is only a shell, which waits for the daemon to ring its bell
+(`daemon.scheduled_jobs`). It then becomes the worker, and the worker a shell again.
 """
 
+import os
 import sys
 
 from attrs import evolve
 
+from nefia.base.bell import BELL_NAME, after_ring
 from nefia.base.text import format_duration
 from nefia.config import ServiceConfig
 from nefia.config.schema.services import CommandConfig
@@ -28,15 +33,18 @@ class ScheduledCommand(WorkerCommand):
 
 
 def _worker(config: CommandConfig, socket: str) -> tuple[str, ...]:
-    return (
+    bell = os.path.join(os.path.dirname(socket), BELL_NAME)
+    worker = (
         *NEFIA,
         "queue",
         "work",
         f"--queue={config.name}",
         f"--socket={socket}",
         f"--time-limit={format_duration(config.time_limit)}",
+        f"--bell={bell}",
         "--raw",
         "--print-output",
         "--",
         *config.run,
     )
+    return after_ring(bell, worker)
