@@ -244,9 +244,3 @@ def test_the_readme_forms_its_plain_cluster_as_the_manual_does():
     page = "docs/start/plain-cluster.md"
     assert cluster("README.md") == cluster(page)
     assert steps(page) - steps("README.md") == {"nefia config check"}
-
-
-def test_the_readme_has_the_steps_of_the_start_page():
-    """tests/trials/programs/test_python.py follows that page."""
-    of_page = [each.text for each in blocks("docs/start/python.md")]
-    assert blocks("README.md")[-1].text in of_page

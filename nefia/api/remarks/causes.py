@@ -95,9 +95,9 @@ class IsDrained(Cause, tag="drained"):
 
 class FailedCheck(Struct):
     check: str
-    """`guard`, `hold`, `install`, `nftables`, `files`, `units`, `docker`, `link`, `uplink`, `port`,
-    `can_run`, `role`, `data` or `apply`. `install` is no fault: the node is still fetching or
-    installing a pushed version, and nothing has gone wrong."""
+    """`guard`, `hold`, `install`, `nftables`, `files`, `units`, `docker`, `link`, `addresses`,
+    `uplink`, `port`, `can_run`, `role`, `data` or `apply`. `install` is no fault: the node is
+    still fetching or installing a pushed version, and nothing has gone wrong."""
     service: Public[str] = ""
     """The service of a `link`, an `uplink`, a `port`, a `can_run`, a `role` or `data`."""
 
