@@ -6,14 +6,17 @@ import trio
 
 
 async def first[T](*waits: Callable[[], Awaitable[T]]) -> T:
-    """Return the result of the wait that ends first, and cancel the others."""
-    results: list[T] = []
+    """Return the result of the wait that ends first, and cancel the others.
 
-    async def run(wait: Callable[[], Awaitable[T]]) -> None:
-        results.append(await wait())
+    If several end together, as after a freeze, the one that is listed first wins.
+    """
+    results: dict[int, T] = {}
+
+    async def run(index: int) -> None:
+        results[index] = await waits[index]()
         nursery.cancel_scope.cancel()
 
     async with trio.open_nursery() as nursery:
-        for wait in waits:
-            nursery.start_soon(run, wait)
-    return results[0]
+        for index in range(len(waits)):
+            nursery.start_soon(run, index)
+    return results[min(results)]

@@ -42,7 +42,7 @@ NO_AGREED_TIME = "no majority of the members agrees on the time"
 
 
 @frozen
-class Job:
+class RunPlan:
     """What a service's configuration says about its runs."""
 
     service: str
@@ -52,7 +52,7 @@ class Job:
     """If False, only a run that was interrupted is tried again."""
 
 
-def next_change(job: Job, known: Schedule | None, now: int) -> BeginSchedule | PushRun | None:
+def next_change(job: RunPlan, known: Schedule | None, now: int) -> BeginSchedule | PushRun | None:
     """Return what the schedule needs at the Unix time `now`."""
     timetable = job.timetable
     is_new = known is None or known.timetable != str(timetable)
@@ -100,7 +100,7 @@ class Scheduler:
         self._clock = clock
         self._agreed_time = agreed_time
         self._services = services
-        self._jobs: dict[str, Job] = {}
+        self._jobs: dict[str, RunPlan] = {}
         self._configured = trio.Event()
         self._held_up: dict[str, str] = {}
         """By service, why this leader cannot push its runs."""
@@ -110,7 +110,7 @@ class Scheduler:
         for each in services:
             if cron := each.cron:
                 timetable = Timetable(cron.schedule, cron.zone)
-                job = Job(each.name, timetable, cron.max_attempts, cron.repeats_failures)
+                job = RunPlan(each.name, timetable, cron.max_attempts, cron.repeats_failures)
                 self._jobs[each.name] = job
         self._configured.set()
 
@@ -156,7 +156,7 @@ class Scheduler:
                 held_up[name] = outcome.message.removesuffix(".")
         return held_up
 
-    def _as_possible(self, job: Job) -> Job:
+    def _as_possible(self, job: RunPlan) -> RunPlan:
         """A member of 0.11.0 repeats every run that fails."""
         if self._replica.feature_level < LEVEL_OF_0_12:
             return evolve(job, repeats_failures=True)

@@ -8,7 +8,6 @@ accepts connections for a process that hangs.
 import math
 import os
 import secrets
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -30,6 +29,7 @@ from nefia.api.remarks.portal import (
 )
 from nefia.api.services import ServiceDetail
 from nefia.base.errors import NefiaError, ServiceFailed
+from nefia.base.race import first
 from nefia.base.streams import peer_uid
 from nefia.base.system import module_command
 from nefia.base.text import format_second, printable
@@ -84,7 +84,7 @@ class PortalService(ExternalService[PortalConfig]):
                 listener.listen()
                 if error := await super()._start(start):
                     return error
-                await _first(partial(self._await_ready, listener), self._failed.wait)
+                await first(partial(self._await_ready, listener), self._failed.wait)
         except OSError as failure:
             return f"its reports cannot be received: {failure.strerror}"
         return self._failure if self._failed.is_set() else ""
@@ -127,15 +127,17 @@ class PortalService(ExternalService[PortalConfig]):
     async def _monitor(self) -> None:
         while True:
             await self._guard.sleep(PULSE_SECONDS / 2)  # A flood of pulses must cost nothing.
-            has_hung = await _first(self._await_pulse, self._time_silence) == 1
+            has_hung = await first(self._await_pulse, self._has_hung)
             if has_hung:
                 return self.has_failed(f"it has hung for {HUNG_SECONDS:g} s")
             self._is_silent = False
 
-    async def _time_silence(self) -> None:
+    async def _has_hung(self) -> bool:
+        """Return True once the process has been silent for too long. A pulse cancels this."""
         await self._guard.sleep(SILENT_SECONDS)
         self._is_silent = True
         await self._guard.sleep(HUNG_SECONDS - SILENT_SECONDS)
+        return True
 
     async def _stop(self, reason: str) -> str:
         self._hang_up()
@@ -188,21 +190,6 @@ class PortalService(ExternalService[PortalConfig]):
             return detail
         why = printable(acme.error, MAX_ERROR_CHARACTERS) or "no attempt has ended"
         return detail.with_remarks(PortalCertificateNotRenewed(name, end, why))
-
-
-async def _first(*waits: Callable[[], Awaitable[object]]) -> int:
-    """Return the index of the wait that ends first."""
-    ended: list[int] = []
-
-    async def run(index: int) -> None:
-        await waits[index]()
-        ended.append(index)
-        nursery.cancel_scope.cancel()
-
-    async with trio.open_nursery() as nursery:
-        for index in range(len(waits)):
-            nursery.start_soon(run, index)
-    return min(ended)
 
 
 def _read_files(config: PortalConfig) -> tuple[bytes, Certificate | None]:

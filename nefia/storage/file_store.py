@@ -22,7 +22,7 @@ from nefia.raft.entries import Entry, EntryId, Loss
 from nefia.storage import files
 from nefia.storage.commit_mark import MarkWriter, read_mark
 from nefia.storage.interface import LOW_BYTES, NO_MARK, DiskSpace, Ended, Identity, Mark, Stored
-from nefia.storage.io_thread import IoThread, Job, Then
+from nefia.storage.io_thread import IoJob, IoThread, Then
 from nefia.storage.locking import DirectoryLock
 from nefia.storage.loss_file import describe
 from nefia.storage.migrations.migration import migrate_if_needed
@@ -173,7 +173,7 @@ class FileStore:
                 await sleep(self._clock, IDLE_SECONDS)
             await self._begin_maintenance(self._files.record_end).wait()
 
-    def _begin_maintenance(self, work: Callable[[], None]) -> Job[None]:
+    def _begin_maintenance(self, work: Callable[[], None]) -> IoJob[None]:
 
         def done(_: Outcome[None]) -> None:
             self._maintenance_jobs -= 1

@@ -19,7 +19,7 @@ MAX_WAITING_JOBS = 1024
 type Then[T] = Callable[[outcome.Outcome[T]], None]
 
 
-class Job[T]:
+class IoJob[T]:
     """A job of an `IoThread`. `IoThread.begin` creates it."""
 
     def __init__(self, work: Callable[[], T], then: Then[T]) -> None:
@@ -69,14 +69,14 @@ class IoThread:
         self._thread = threading.Thread(target=self._work, name=name, daemon=True)
         self._thread.start()
 
-    def begin[T](self, work: Callable[[], T], then: Then[T] = lambda result: None) -> Job[T]:
+    def begin[T](self, work: Callable[[], T], then: Then[T] = lambda result: None) -> IoJob[T]:
         """Queue `work`. It runs whether or not a task waits for it.
 
         Afterwards `then` is called in the event loop, and must not raise.
         """
         assert not self._stopped, "the store is closed"
         assert self._jobs.qsize() < MAX_WAITING_JOBS, "too many jobs are waiting"
-        job = Job(work, partial(self._finished, then))
+        job = IoJob(work, partial(self._finished, then))
         self._unfinished += 1
         self._jobs.put(job.perform)
         return job
@@ -91,7 +91,7 @@ class IoThread:
         return self._unfinished
 
     async def run[T](self, work: Callable[[], T]) -> T:
-        """Run `work` in the thread and return its result. See `Job.wait`."""
+        """Run `work` in the thread and return its result. See `IoJob.wait`."""
         await trio.lowlevel.checkpoint_if_cancelled()
         return await self.begin(work).wait()
 

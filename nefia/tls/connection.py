@@ -84,7 +84,7 @@ class Judge(Protocol):
 
 
 @define
-class Verdict:
+class Verification:
     """The result of verifying the peer's certificate."""
 
     judge: Judge | None = None
@@ -109,7 +109,7 @@ def verify_certificate(
     purpose check on the peer's certificate (error 26 at depth 0), and a certificate may be early by
     the allowed clock skew. `_waives_dates` has the other exceptions, and all other errors stand.
     """
-    verdict: Verdict = connection.get_app_data()
+    verdict: Verification = connection.get_app_data()
     try:
         described = untrusted(lambda: describe(certificate.to_cryptography()))
     except ValueError as unreadable:
@@ -126,7 +126,7 @@ def verify_certificate(
     return accepted
 
 
-def _waives_dates(verdict: Verdict, certificate: Description, error: int) -> bool:
+def _waives_dates(verdict: Verification, certificate: Description, error: int) -> bool:
     """Return whether to go on with a certificate whose dates this machine's clock rejects.
 
     That is so on a renewal connection, and if the voters' clocks accept the dates. A certificate
@@ -141,7 +141,7 @@ def _waives_dates(verdict: Verdict, certificate: Description, error: int) -> boo
     return False
 
 
-def _refusal_by_key(verdict: Verdict, peer: Description) -> str:
+def _refusal_by_key(verdict: Verification, peer: Description) -> str:
     """Return why an early or provisional certificate is rejected, or ""."""
     if verdict.judge is None or verdict.is_renewal:
         return ""
@@ -190,7 +190,7 @@ class TlsObject:
     """
 
     def __init__(self, context: SSL.Context, to_plaintext: Callable[[], bytes] = bytes) -> None:
-        self.verdict = Verdict()
+        self.verdict = Verification()
         self.is_drained = False
         """True if `read` has nothing to return until more bytes are in `incoming`."""
         self._to_plaintext = to_plaintext

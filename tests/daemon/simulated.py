@@ -18,14 +18,14 @@ import pytest
 import trio
 
 from nefia.client.admin_client import AdminClient, connect
-from nefia.storage.io_thread import Job
+from nefia.storage.io_thread import IoJob
 from tests.net.net_memory import MemoryNetwork
 from tests.node.simulated import at_once
 from tests.simulation import blocking
 
 
 def _begin_at_once(_thread, work, then=lambda result: None):
-    job = Job(work, then)
+    job = IoJob(work, then)
     job.perform()
     return job
 

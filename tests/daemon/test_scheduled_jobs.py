@@ -8,7 +8,7 @@ import pytest
 
 from nefia.base import timetable
 from nefia.base.timetable import Timetable, read_zone_again
-from nefia.node.schedules import Job, next_change
+from nefia.node.schedules import RunPlan, next_change
 from nefia.state.records import Schedule
 
 ZONES = Path("/usr/share/zoneinfo")
@@ -25,7 +25,7 @@ def zone_file(tmp_path, monkeypatch):
 
 
 def test_the_next_run_follows_the_new_rules(zone_file):
-    job = Job("report", Timetable("0 12 * * *", "Office"), 3)
+    job = RunPlan("report", Timetable("0 12 * * *", "Office"), 3)
     known = Schedule("report", str(job.timetable), since_s=MIDNIGHT)
     shutil.copy(ZONES / "UTC", zone_file)
     assert next_change(job, known, MIDNIGHT + 11 * HOUR) is None

@@ -4,7 +4,7 @@ from datetime import datetime
 
 from nefia.base.feature_levels import TRIALS_LEVEL
 from nefia.base.timetable import Timetable
-from nefia.node.schedules import Job, next_change
+from nefia.node.schedules import RunPlan, next_change
 from nefia.state import commands as c
 from nefia.state.records import Refusal
 from tests.state.dying import at_level
@@ -23,7 +23,7 @@ class Scheduled(Driver):
     def __init__(self, cron, start, zone="UTC", max_attempts=3):
         super().__init__()
         at_level(TRIALS_LEVEL, self)
-        self.job = Job(NAME, Timetable(cron, zone), max_attempts)
+        self.job = RunPlan(NAME, Timetable(cron, zone), max_attempts)
         self.now = start
         self.look()
 

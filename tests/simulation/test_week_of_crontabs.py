@@ -15,7 +15,7 @@ from nefia.api.task_facts import Ending
 from nefia.base.feature_levels import LEVEL_OF_0_12
 from nefia.base.timetable import Timetable
 from nefia.config.loader import load
-from nefia.node.schedules import Job, next_change
+from nefia.node.schedules import RunPlan, next_change
 from nefia.state import commands as c
 from tests.state.dying import at_level
 
@@ -59,7 +59,7 @@ def jobs_of(crontab, directory):
     for each in load(path, state_dir=None, environ={}, is_root=False).services:
         cron = each.cron
         timetable = Timetable(cron.schedule, cron.zone)
-        yield Job(each.name, timetable, cron.max_attempts, cron.repeats_failures)
+        yield RunPlan(each.name, timetable, cron.max_attempts, cron.repeats_failures)
 
 
 @pytest.mark.parametrize("package", CRONTABS)

@@ -7,7 +7,7 @@ import pytest
 from nefia.api.task_facts import Ending
 from nefia.base.feature_levels import LEVEL_OF_0_12
 from nefia.base.timetable import Timetable
-from nefia.node.schedules import Job, next_change
+from nefia.node.schedules import RunPlan, next_change
 from nefia.state import commands as c
 from nefia.state.records import CANCELLED, DEAD, PENDING
 from tests.state.dying import at_level
@@ -18,7 +18,7 @@ EACH_MINUTE = Timetable("* * * * *", "UTC")
 class Billing:
     def __init__(self, repeats_failures=False):
         self.driver = at_level(LEVEL_OF_0_12)
-        self.job = Job("billing", EACH_MINUTE, 3, repeats_failures)
+        self.job = RunPlan("billing", EACH_MINUTE, 3, repeats_failures)
         self._minutes = count(1_800_000_000, 60)
         self.next_minute()
 
@@ -56,7 +56,7 @@ def test_what_is_repeated(is_written, ending, state):
 
 def test_writing_the_key_loses_no_run():
     billing = Billing()
-    billing.job = Job("billing", EACH_MINUTE, 3, repeats_failures=True)
+    billing.job = RunPlan("billing", EACH_MINUTE, 3, repeats_failures=True)
     assert billing.fail(billing.begin_run(), Ending.FAILED) is PENDING
 
 

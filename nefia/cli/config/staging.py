@@ -42,7 +42,7 @@ REFUSED = 3
 """The helper's exit code if its result is an error."""
 
 
-class Job(msgspec.Struct, frozen=True):
+class StagingOrder(msgspec.Struct, frozen=True):
     config_path: str
     state_dir: str
     force: bool
@@ -68,7 +68,7 @@ def staged_bundle(config: Config, sources: Mapping[str, str], *, force: bool) ->
         records.mkdir(mode=0o700, exist_ok=True)
     with tempfile.TemporaryDirectory() as directory:
         result = Path(directory, "result")
-        job = Job(
+        job = StagingOrder(
             os.path.abspath(config.path), os.path.abspath(config.state_dir), force, str(result)
         )
         command = (*module_command(__name__), msgspec.json.encode(job).decode())
@@ -114,7 +114,7 @@ def _top(source: Entry, live: Path) -> Entry:
 # The helper's side.
 
 
-def _checked_bundle(job: Job) -> bytes:
+def _checked_bundle(job: StagingOrder) -> bytes:
     config = load(Path(job.config_path), state_dir=job.state_dir, environ={}, is_root=True)
     for service in config.services:
         try:
@@ -127,7 +127,7 @@ def _checked_bundle(job: Job) -> bytes:
     return pack(config, salt=b"", keeps_body=True)
 
 
-def main(job: Job) -> int:
+def main(job: StagingOrder) -> int:
     try:
         Path(job.result).write_bytes(_checked_bundle(job))
     except NefiaError as error:
@@ -137,4 +137,4 @@ def main(job: Job) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main(msgspec.json.decode(sys.argv[1], type=Job)))
+    sys.exit(main(msgspec.json.decode(sys.argv[1], type=StagingOrder)))

@@ -89,7 +89,9 @@ def run_in_view(
     """
     inherited = {name: os.environ[name] for name in INHERITED if name in os.environ}
     with failing_as(command[0], "run"), tempfile.TemporaryDirectory() as root:
-        job = view.Job(root, [*changes], command, inherited, env, *account, directory, declared)
+        job = view.ViewOrder(
+            root, [*changes], command, inherited, env, *account, directory, declared
+        )
         building = SECONDS_PER_ENTRY * sum(each.new.count() for each in changes if each.new)
         return _run(msgspec.msgpack.encode(job), (seconds or VALIDATE_SECONDS) + building)
 

@@ -45,7 +45,7 @@ _MOUNT_ATTR_RDONLY = 1
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
-class Job(msgspec.Struct, frozen=True):
+class ViewOrder(msgspec.Struct, frozen=True):
     root: str
     """An empty directory, on which the view is built."""
     changes: list[Change]
@@ -60,7 +60,7 @@ class Job(msgspec.Struct, frozen=True):
     """With it, the validator is confined like a command that has only `accept_local_data`."""
 
 
-def execute(job: Job) -> str:
+def execute(job: ViewOrder) -> str:
     """Replace this process by the validator, or return why that is impossible."""
     try:
         read_only = _beyond_landlock(job.declared) if job.declared else []
@@ -201,5 +201,5 @@ def _become(user: str | None, group: str | None) -> dict[str, str]:
 
 
 if __name__ == "__main__":
-    sys.stderr.write(execute(msgspec.msgpack.decode(sys.stdin.buffer.read(), type=Job)))
+    sys.stderr.write(execute(msgspec.msgpack.decode(sys.stdin.buffer.read(), type=ViewOrder)))
     sys.exit(NOT_RUN)

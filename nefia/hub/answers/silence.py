@@ -92,7 +92,9 @@ OF_DATA = Threshold(_TWO_DEVICES, patience=5.0)
 """No reply is awaited. The patience only covers the next reading of the peers' counters."""
 
 
-class Verdict(Enum):
+class SilenceStage(Enum):
+    """How far a silence has gone."""
+
     QUIET = auto()
     FEW = auto()
     """Questions have waited for long enough, but are too few for an outage."""
@@ -171,7 +173,7 @@ class Silence:
     def scans(self, device: str, now: float) -> None:
         """Leave out a device that tries addresses at which nobody is expected."""
         self._scanners[device] = now
-        if device in self.waiting and self.verdict(now) is not Verdict.OUTAGE:
+        if device in self.waiting and self.verdict(now) is not SilenceStage.OUTAGE:
             del self.waiting[device]
             if not self._is_enough():
                 self._enough_at = math.inf
@@ -190,12 +192,12 @@ class Silence:
         if not self.waiting:
             self._forget()
 
-    def verdict(self, now: float) -> Verdict:
+    def verdict(self, now: float) -> SilenceStage:
         if now >= self._enough_at + self.threshold.patience:
-            return Verdict.OUTAGE
+            return SilenceStage.OUTAGE
         if self._first_at + FEW_SECONDS <= now <= self._last_at + WINDOW_SECONDS:
-            return Verdict.FEW
-        return Verdict.QUIET
+            return SilenceStage.FEW
+        return SilenceStage.QUIET
 
     @property
     def hosts(self) -> list[bytes]:

@@ -17,7 +17,7 @@ from nefia.hub.answers.blocked_ports import BlockedPorts
 from nefia.hub.answers.destinations import Destination, Kind
 from nefia.hub.answers.devices import Devices
 from nefia.hub.answers.reader import Reading
-from nefia.hub.answers.silence import Silence, Verdict
+from nefia.hub.answers.silence import Silence, SilenceStage
 from nefia.hub.answers.table import HostPort, Question
 from nefia.hub.peers.admission import Admission
 
@@ -138,7 +138,7 @@ class SilentNetworks:
 
     def outages(self, now: float) -> list[Outage]:
         """Return the silent destinations. Of a wholly silent network, its TCP is not named too."""
-        silent = self._with_verdict(Verdict.OUTAGE, now)
+        silent = self._with_verdict(SilenceStage.OUTAGE, now)
         whole = {each.network for each in silent if each.kind is Kind.NETWORK}
         named = [each for each in silent if each.kind is not Kind.TCP or each.network not in whole]
         return [Outage(each, self._examples[each]) for each in sorted(named, key=str)]
@@ -146,15 +146,15 @@ class SilentNetworks:
     def doubtful_hosts(self, now: float) -> list[bytes]:
         """Return the hosts that give no answer, but are too few for an outage."""
         hosts: set[bytes] = set()
-        for each in self._with_verdict(Verdict.FEW, now):
+        for each in self._with_verdict(SilenceStage.FEW, now):
             # Which hosts of the internet somebody visits is nobody's business.
             if each.kind is not Kind.TCP and each.network.prefixlen:
                 hosts.update(self._silences[each].hosts)
-        for each in self._with_verdict(Verdict.OUTAGE, now):
+        for each in self._with_verdict(SilenceStage.OUTAGE, now):
             hosts.difference_update(self._silences[each].hosts)
         return sorted(hosts)
 
-    def _with_verdict(self, verdict: Verdict, now: float) -> list[Destination]:
+    def _with_verdict(self, verdict: SilenceStage, now: float) -> list[Destination]:
         return [each for each in self._examples if self._silences[each].verdict(now) is verdict]
 
 

@@ -20,7 +20,7 @@ from nefia.hub.answers import causes
 from nefia.hub.answers.destinations import Kind
 from nefia.hub.answers.outer_packets import LostData, LostHandshakes
 from nefia.hub.answers.reader import Reader, Reading
-from nefia.hub.answers.silence import Verdict
+from nefia.hub.answers.silence import SilenceStage
 from nefia.hub.answers.silent_networks import Outage, SilentNetworks
 from nefia.hub.link.device import PeerStatus
 from nefia.hub.peers.admission import Admission, PeerRegistry
@@ -93,7 +93,7 @@ class Watch:
 
     def _remarks(self, hub: Hub, now: float) -> Iterator[Remark]:
         for outer in (self._data.silence, self._handshakes.silence):
-            if outer.verdict(now) is Verdict.OUTAGE:
+            if outer.verdict(now) is SilenceStage.OUTAGE:
                 why = causes.cause_of_lost_packets(outer.hosts[0])
                 yield shown.HandshakesUnanswered(hub.config.name, hub.file.listen_port or 0, why)
                 break

@@ -2,7 +2,7 @@
 
 import os
 import signal
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import suppress
 from enum import Enum, auto
 from pathlib import Path
@@ -13,6 +13,7 @@ from nefia.api.hub.dns import service_name
 from nefia.api.services import ServiceDetail
 from nefia.base.clock import NodeClock, sleep, tick
 from nefia.base.errors import NefiaError, ServiceFailed
+from nefia.base.race import first
 from nefia.config.schema.services import CommandConfig, ServiceConfig
 from nefia.hub.access import published_names
 from nefia.hub.dns import dnsmasq, port, upstreams
@@ -106,7 +107,7 @@ class DnsService:
         if why := port.why_taken(self._address):
             raise ServiceFailed(why)
         await self._inner.start(tenure)
-        if failure := await _first(self._inner.failed, self._await_ready):
+        if failure := await first(self._inner.failed, self._await_ready):
             raise failure
 
     async def _await_ready(self) -> None:
@@ -119,7 +120,7 @@ class DnsService:
 
     async def failed(self) -> ServiceFailed:
         watches = self._watch_upstreams, self._closed_groups.run
-        failure = await _first(self._inner.failed, self._follow_changes, self._check, *watches)
+        failure = await first(self._inner.failed, self._follow_changes, self._check, *watches)
         assert failure is not None
         return failure
 
@@ -271,17 +272,3 @@ def _kernel_ticks(pid: int) -> int:
     with suppress(OSError):
         return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[12])
     return 0
-
-
-async def _first(*waits: Callable[[], Awaitable[ServiceFailed | None]]) -> ServiceFailed | None:
-    """Return the result of the wait that ends first."""
-    results = []
-
-    async def run(wait: Callable[[], Awaitable[ServiceFailed | None]]) -> None:
-        results.append(await wait())
-        nursery.cancel_scope.cancel()
-
-    async with trio.open_nursery() as nursery:
-        for wait in waits:
-            nursery.start_soon(run, wait)
-    return results[0]

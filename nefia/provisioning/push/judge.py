@@ -71,7 +71,9 @@ class Coverage:
 
 
 @frozen
-class Verdict:
+class TrialResult:
+    """How a trial has ended."""
+
     error: str = ""
     """Why the version has failed, or ""."""
     stopped: tuple[str, ...] = ()
@@ -121,7 +123,7 @@ class Judge:
         """Two services that both stay unready must not excuse each other for good."""
         self._unready_for_others.add(name)
 
-    def see(self, services: Sequence[ServiceStatus], now: float) -> Verdict | None:
+    def see(self, services: Sequence[ServiceStatus], now: float) -> TrialResult | None:
         """Take the leader's services, and return the verdict if there is one by now."""
         coverage = self.coverage
         self._note_restarting(filter(self._is_restarting, services), now)
@@ -133,9 +135,9 @@ class Judge:
         )
         has_run = any(each.name not in coverage.dependants for each in tried)
         if not tried or (stopped and not has_run):
-            return Verdict(stopped=stopped)
+            return TrialResult(stopped=stopped)
         if errors := [f"{each.name}: {error}" for each in tried if (error := self._error(each))]:
-            return Verdict("; ".join(errors), stopped)
+            return TrialResult("; ".join(errors), stopped)
         if awaited_among(tried):
             return self._see_unready(tried, services, now)
 
@@ -150,9 +152,11 @@ class Judge:
         if now < self._ready_since + STEADY_SECONDS:
             return None
         removed = coverage.down_before - {each.name for each in services}
-        return Verdict("", stopped, has_run, (*(it.name for it in recovering), *sorted(removed)))
+        return TrialResult(
+            "", stopped, has_run, (*(it.name for it in recovering), *sorted(removed))
+        )
 
-    def wait(self, now: float, *, stalled_by: str = "", paused_by: str = "") -> Verdict | None:
+    def wait(self, now: float, *, stalled_by: str = "", paused_by: str = "") -> TrialResult | None:
         """Note that the version does not run yet.
 
         With `stalled_by`, the time counts against the version, since no timeout will end that wait.
@@ -164,7 +168,7 @@ class Judge:
         self._ready_since = math.inf
         self.paused_because = paused_by
         if stalled_by and self._stalled_seconds >= STALLED_SECONDS:
-            return Verdict(f"after {STALLED_SECONDS:g} s, {stalled_by}")
+            return TrialResult(f"after {STALLED_SECONDS:g} s, {stalled_by}")
         return None
 
     def see_installation(self, services: Iterable[ServiceStatus], now: float) -> None:
@@ -204,7 +208,7 @@ class Judge:
 
     def _see_unready(
         self, tried: Sequence[ServiceStatus], services: Sequence[ServiceStatus], now: float
-    ) -> Verdict | None:
+    ) -> TrialResult | None:
         if any(map(_progresses, services)):
             return self.wait(now)
         if stalled_by := awaited_among([each for each in tried if self._stalls(each)]):

@@ -27,7 +27,7 @@ from nefia.config import Config
 from nefia.config.queue_worker import queues_judged_by_tasks
 from nefia.node.node import Node
 from nefia.provisioning.clocks_and_io import Surroundings
-from nefia.provisioning.push.judge import Coverage, Judge, Verdict, why_tasks_fail
+from nefia.provisioning.push.judge import Coverage, Judge, TrialResult, why_tasks_fail
 from nefia.provisioning.push.receiver import Receiver
 from nefia.provisioning.push.sender import Sender
 from nefia.services.checks.network import redirected
@@ -123,7 +123,7 @@ class TrialKeeper(VersionSource):
             self._judges = {trial.version: Judge(Coverage.of(trial, self._table.unproven))}
         return self._judges[trial.version]
 
-    async def _watch(self, trial: Trial) -> Verdict | None:
+    async def _watch(self, trial: Trial) -> TrialResult | None:
         """Return the verdict, or None if another version has come first."""
         judge = self._judge_of(trial)
         verdict = await self._await_verdict(trial, judge)
@@ -134,7 +134,7 @@ class TrialKeeper(VersionSource):
             verdict = await self._await_verdict(trial, judge)
         return verdict
 
-    async def _await_verdict(self, trial: Trial, judge: Judge) -> Verdict | None:
+    async def _await_verdict(self, trial: Trial, judge: Judge) -> TrialResult | None:
         """A version is good only once its services pass one more check.
 
         By default, a server that stops answering has failed only after 12 s, and with a longer
@@ -159,7 +159,7 @@ class TrialKeeper(VersionSource):
             await self._outside.sleep(LOOK_SECONDS)
         return None
 
-    def _with_evidence(self, trial: Trial, judge: Judge, verdict: Verdict) -> Verdict:
+    def _with_evidence(self, trial: Trial, judge: Judge, verdict: TrialResult) -> TrialResult:
         """Fail a version whose services run, if nefia knows that they do not do their work."""
         if trial.unproven is None:  # Below feature level 13, no push can add `check_headers`.
             return verdict
@@ -205,7 +205,7 @@ class TrialKeeper(VersionSource):
                 has_restarted = True
         return has_restarted
 
-    def _look(self, judge: Judge, version: int) -> Verdict | None:
+    def _look(self, judge: Judge, version: int) -> TrialResult | None:
         """Until the services have seen their new files, their status is the former version's."""
         node = self._node
         receiver = self._receiver
@@ -225,7 +225,7 @@ class TrialKeeper(VersionSource):
     def _has_installed(self, version: int) -> bool:
         return self._receiver.in_force.number == version and not self._receiver.why_behind()
 
-    async def _conclude(self, version: int, verdict: Verdict) -> None:
+    async def _conclude(self, version: int, verdict: TrialResult) -> None:
         """Commit the verdict. A `before_start` may get ahead of it, so each attempt asks anew."""
         error = trial_text(verdict.error)
         while trial := self._if_due(version):

@@ -8,7 +8,7 @@ import pytest
 from nefia.hub.answers import silence
 from nefia.hub.answers.destinations import MAX_NETWORKS, Destination, Kind, destinations_of
 from nefia.hub.answers.outer_packets import LostData, LostHandshakes
-from nefia.hub.answers.silence import OF_NAME_SERVER, OF_NETWORK, Silence, Verdict
+from nefia.hub.answers.silence import OF_NAME_SERVER, OF_NETWORK, Silence, SilenceStage
 from nefia.hub.answers.table import OuterPacket
 from nefia.hub.link.device import PeerStatus
 from nefia.state.records import ClientSettings
@@ -74,15 +74,15 @@ def two_devices(first_at, second_at, *, answered_at=0.0):
 
 def test_the_patience_begins_with_the_try_that_completes_the_evidence():
     found = two_devices(1, 30)
-    assert found.verdict(38 + OF_NETWORK.patience) is Verdict.FEW
-    assert found.verdict(39 + OF_NETWORK.patience) is Verdict.OUTAGE
+    assert found.verdict(38 + OF_NETWORK.patience) is SilenceStage.FEW
+    assert found.verdict(39 + OF_NETWORK.patience) is SilenceStage.OUTAGE
     found.answered(50)
-    assert found.verdict(500) is Verdict.QUIET
+    assert found.verdict(500) is SilenceStage.QUIET
 
 
 def test_tries_from_before_the_last_answer_or_far_apart_do_not_add_up():
-    assert two_devices(1, 3, answered_at=2).verdict(50) is Verdict.FEW
-    assert two_devices(1, 55).verdict(100) is Verdict.FEW
+    assert two_devices(1, 3, answered_at=2).verdict(50) is SilenceStage.FEW
+    assert two_devices(1, 55).verdict(100) is SilenceStage.FEW
 
 
 @pytest.mark.parametrize(
@@ -94,7 +94,7 @@ def test_slow_tries_add_up_only_if_they_are_for_many_hosts(hosts, pause, is_outa
         at = number * pause // 2
         found.expire(at)
         found.asked(("ann", "bob")[number % 2], bytes([number % hosts]), at, flow=number)
-    assert (found.verdict(at + 10) is Verdict.OUTAGE) == is_outage
+    assert (found.verdict(at + 10) is SilenceStage.OUTAGE) == is_outage
 
 
 def test_the_connections_of_one_click_are_one_try():
@@ -102,10 +102,10 @@ def test_the_connections_of_one_click_are_one_try():
     for flow in range(12):
         found.asked("ann", b"1", flow / 10, flow)
         found.asked("bob", b"2", flow / 10, flow)
-    assert found.verdict(50) is Verdict.FEW
+    assert found.verdict(50) is SilenceStage.FEW
 
 
-@pytest.mark.parametrize(("tries", "verdict"), [(1, Verdict.FEW), (2, Verdict.OUTAGE)])
+@pytest.mark.parametrize(("tries", "verdict"), [(1, SilenceStage.FEW), (2, SilenceStage.OUTAGE)])
 def test_many_devices_need_fewer_tries_but_more_than_one(tries, verdict):
     found = Silence(OF_NETWORK)
     for number in range(20):
@@ -117,23 +117,23 @@ def test_a_device_that_turns_out_to_scan_is_left_out_for_a_while():
     found = two_devices(1, 2)
     found.scans("bob", 12)
     keep_trying(found, "bob", b"3", 20)
-    assert found.verdict(40) is Verdict.FEW
+    assert found.verdict(40) is SilenceStage.FEW
     keep_trying(found, "ann", b"1", 70)
     keep_trying(found, "bob", b"3", 73)
-    assert found.verdict(100) is Verdict.OUTAGE
+    assert found.verdict(100) is SilenceStage.OUTAGE
     found.scans("bob", 100)
-    assert found.verdict(100) is Verdict.OUTAGE, "only an answer ends a warning"
+    assert found.verdict(100) is SilenceStage.OUTAGE, "only an answer ends a warning"
 
 
 def test_a_warning_outlasts_the_last_question_for_a_while():
     found = two_devices(1, 2)
     found.expire(silence.HOLD_SECONDS)
-    assert found.verdict(silence.HOLD_SECONDS) is Verdict.OUTAGE
+    assert found.verdict(silence.HOLD_SECONDS) is SilenceStage.OUTAGE
     found.expire(silence.HOLD_SECONDS + 12)
-    assert found.verdict(silence.HOLD_SECONDS + 12) is Verdict.QUIET
+    assert found.verdict(silence.HOLD_SECONDS + 12) is SilenceStage.QUIET
 
 
-@pytest.mark.parametrize(("tries", "verdict"), [(6, Verdict.FEW), (12, Verdict.OUTAGE)])
+@pytest.mark.parametrize(("tries", "verdict"), [(6, SilenceStage.FEW), (12, SilenceStage.OUTAGE)])
 def test_a_device_that_is_alone_has_to_ask_a_name_server_for_long(tries, verdict):
     found = Silence(OF_NAME_SERVER)
     keep_trying(found, "ann", b"1", 1, tries)
@@ -179,7 +179,7 @@ def test_two_devices_call_in_vain(were_connected, arriving, is_outage):
         calls = [OuterPacket(bytes([192, 0, 2, 1]), port, now % 5) for port in (1, 2)]
         handshakes.note(calls, peers, now, time.time())
         verdicts.add(handshakes.silence.verdict(now))
-    assert (Verdict.OUTAGE in verdicts) == is_outage
+    assert (SilenceStage.OUTAGE in verdicts) == is_outage
 
 
 @pytest.mark.parametrize(
@@ -210,4 +210,4 @@ def test_two_devices_send_in_vain(ports, handshake_age, growing, is_outage):
         packets = [OuterPacket(bytes([192, 0, 2, 1]), port, 0.5) for port in ports]
         data.note(packets, peers, now if growing == "link" else 7, now, time.time())
         verdicts.add(data.silence.verdict(now))
-    assert (Verdict.OUTAGE in verdicts) == is_outage
+    assert (SilenceStage.OUTAGE in verdicts) == is_outage

@@ -17,7 +17,7 @@ from nefia.provisioning.push.judge import (
     STEADY_SECONDS,
     Coverage,
     Judge,
-    Verdict,
+    TrialResult,
     why_tasks_fail,
 )
 from nefia.provisioning.push.trials import TrialKeeper
@@ -157,7 +157,7 @@ def test_a_way_back_outlasts_its_failures_for_long_enough_to_fail_over():
 def test_a_service_that_was_down_before_may_pass_but_fails_nothing(earlier_at, seconds, recovered):
     coverage = covering("mail", down_before=["web"])
     found = verdict_on(lambda now: [service("running", name="mail"), earlier_at(now)], coverage)
-    assert found == (seconds, Verdict(has_run=True, recovered=recovered))
+    assert found == (seconds, TrialResult(has_run=True, recovered=recovered))
 
 
 def test_a_removed_service_of_a_failed_version_has_recovered():
@@ -207,21 +207,23 @@ def test_the_failures_from_before_the_trial_do_not_count(state):
 
 
 def test_no_service_counts_that_is_unchanged():
-    assert Judge(covering("web")).see([crashed("other")], now=0) == Verdict()
+    assert Judge(covering("web")).see([crashed("other")], now=0) == TrialResult()
 
 
 def test_a_service_that_an_operator_has_stopped_neither_passes_nor_fails():
     stopped = service("stopped", wanted=False)
-    assert Judge(covering("web")).see([stopped], now=0) == Verdict(stopped=("web",), has_run=False)
+    assert Judge(covering("web")).see([stopped], now=0) == TrialResult(
+        stopped=("web",), has_run=False
+    )
 
     proxy = service("running", name="proxy")
     resting = Judge(covering("web", dependants=["proxy"])).see([stopped, proxy], now=0)
-    assert resting == Verdict(stopped=("web",), has_run=False)
+    assert resting == TrialResult(stopped=("web",), has_run=False)
 
     judge = Judge(covering("web", "dns"))
     both = [stopped, service("running", name="dns")]
     assert judge.see(both, now=0) is None
-    assert judge.see(both, now=STEADY_SECONDS) == Verdict(stopped=("web",), has_run=True)
+    assert judge.see(both, now=STEADY_SECONDS) == TrialResult(stopped=("web",), has_run=True)
 
 
 @pytest.mark.parametrize(

@@ -7,16 +7,16 @@ from collections.abc import Container, Iterator
 from ipaddress import ip_network
 
 from nefia.hub.dns.firewall import path
-from nefia.hub.dns.firewall.path import Match, Numbers, Passage, Query, Step, Verdict
+from nefia.hub.dns.firewall.path import Match, Numbers, Passage, Query, RuleAction, Step
 
 INPUT = "INPUT"
 _VERDICTS = {
-    "ACCEPT": Verdict.ACCEPT,
-    "DROP": Verdict.DROP,
-    "REJECT": Verdict.DROP,
-    "RETURN": Verdict.RETURN,
-    "NFQUEUE": Verdict.UNKNOWN,
-    "QUEUE": Verdict.UNKNOWN,
+    "ACCEPT": RuleAction.ACCEPT,
+    "DROP": RuleAction.DROP,
+    "REJECT": RuleAction.DROP,
+    "RETURN": RuleAction.RETURN,
+    "NFQUEUE": RuleAction.UNKNOWN,
+    "QUEUE": RuleAction.UNKNOWN,
 }
 """Any other target, such as LOG, lets the packet go on."""
 _HOLD = ("--comment", "--limit", "--limit-burst")
@@ -70,7 +70,7 @@ def _steps(words: list[str], chains: Container[str], query: Query) -> Iterator[S
             continue
         if value in chains:
             yield Step(
-                path.all_of(matches), Verdict.JUMP if option == "-j" else Verdict.GOTO, value
+                path.all_of(matches), RuleAction.JUMP if option == "-j" else RuleAction.GOTO, value
             )
         elif value in _VERDICTS:
             yield Step(path.all_of(matches), _VERDICTS[value])

@@ -7,20 +7,20 @@ from ipaddress import ip_address, ip_network
 from typing import Any, TypeAlias
 
 from nefia.hub.dns.firewall import path
-from nefia.hub.dns.firewall.path import Match, Numbers, Passage, Query, Step, Verdict
+from nefia.hub.dns.firewall.path import Match, Numbers, Passage, Query, RuleAction, Step
 
 Value: TypeAlias = "Numbers | set[str | int] | list[Value] | None"
 """What the query has in a field: numbers, the spellings of a name, or the parts of a
 concatenation. None if nefia does not know the field."""
 
 _VERDICTS = {
-    "accept": Verdict.ACCEPT,
-    "drop": Verdict.DROP,
-    "reject": Verdict.DROP,
-    "return": Verdict.RETURN,
-    "jump": Verdict.JUMP,
-    "goto": Verdict.GOTO,
-    "queue": Verdict.UNKNOWN,
+    "accept": RuleAction.ACCEPT,
+    "drop": RuleAction.DROP,
+    "reject": RuleAction.DROP,
+    "return": RuleAction.RETURN,
+    "jump": RuleAction.JUMP,
+    "goto": RuleAction.GOTO,
+    "queue": RuleAction.UNKNOWN,
 }
 _GO_ON = ("counter", "log", "mangle", "continue", "ct helper")
 """The statements that neither test nor decide."""
@@ -36,7 +36,7 @@ def passage(listing: str, base: str, query: Query) -> Passage:
 
 
 def _passage(objects: list[dict[str, Any]], base: str, query: Query) -> Passage:
-    policy = Verdict.ACCEPT
+    policy = RuleAction.ACCEPT
     rules = defaultdict(list)
     sets = {}
     for each in objects:
@@ -44,7 +44,7 @@ def _passage(objects: list[dict[str, Any]], base: str, query: Query) -> Passage:
             case {"table": {"flags": flags}} if "dormant" in flags:
                 return Passage.OPEN
             case {"chain": {"name": name, "policy": "drop"}} if name == base:
-                policy = Verdict.DROP
+                policy = RuleAction.DROP
             case {"rule": {"chain": chain, "expr": statements}}:
                 rules[chain].append(statements)
             case {"set": named} | {"map": named}:
@@ -89,7 +89,7 @@ class _Reader:
                         holds = self._compare(content["key"], "==", key)
                         yield _step(path.all_of([applies, holds]), verdict)
             elif name == "xt":  # An extension of iptables may be a condition or a verdict.
-                yield Step(applies, Verdict.UNKNOWN)
+                yield Step(applies, RuleAction.UNKNOWN)
             elif name == "match":
                 holds = self._compare(content["left"], content["op"], content["right"])
                 applies = path.all_of([applies, holds])

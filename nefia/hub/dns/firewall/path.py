@@ -68,7 +68,9 @@ class Passage(IntEnum):
     CLOSED = auto()
 
 
-class Verdict(Enum):
+class RuleAction(Enum):
+    """What a firewall rule does with a packet that matches it."""
+
     ACCEPT = auto()
     DROP = auto()
     RETURN = auto()
@@ -82,7 +84,7 @@ class Step(NamedTuple):
     """What one rule does to the query."""
 
     applies: Match
-    verdict: Verdict
+    verdict: RuleAction
     chain: str = ""
     """Where a jump or a goto leads."""
 
@@ -102,25 +104,25 @@ def negated(match: Match) -> Match:
     return None if match is None else not match
 
 
-def follow(steps_of: Callable[[str], Iterable[Step]], base: str, policy: Verdict) -> Passage:
+def follow(steps_of: Callable[[str], Iterable[Step]], base: str, policy: RuleAction) -> Passage:
     """Walk from the chain `base`. The kernel refuses loops, so the walk ends."""
 
     @cache
-    def ends_of(chain: str) -> frozenset[Verdict]:
-        ends: set[Verdict] = set()
+    def ends_of(chain: str) -> frozenset[RuleAction]:
+        ends: set[RuleAction] = set()
         for step in steps_of(chain):
             if step.applies is False:
                 continue
             reached = {*ends_of(step.chain)} if step.chain else {step.verdict}
-            comes_back = step.verdict is Verdict.JUMP and Verdict.RETURN in reached
+            comes_back = step.verdict is RuleAction.JUMP and RuleAction.RETURN in reached
             if comes_back:
-                reached.remove(Verdict.RETURN)
+                reached.remove(RuleAction.RETURN)
             ends |= reached
             if step.applies and not comes_back:
                 return frozenset(ends)
-        return frozenset({*ends, Verdict.RETURN})
+        return frozenset({*ends, RuleAction.RETURN})
 
-    ends = {policy if each is Verdict.RETURN else each for each in ends_of(base)}
-    if ends == {Verdict.ACCEPT}:
+    ends = {policy if each is RuleAction.RETURN else each for each in ends_of(base)}
+    if ends == {RuleAction.ACCEPT}:
         return Passage.OPEN
-    return Passage.CLOSED if ends == {Verdict.DROP} else Passage.UNKNOWN
+    return Passage.CLOSED if ends == {RuleAction.DROP} else Passage.UNKNOWN
