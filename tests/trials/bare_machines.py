@@ -2,6 +2,7 @@
 
 import shutil
 import subprocess
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -16,6 +17,8 @@ from tools.debian_package import ROOT
 from tools.debian_system import system
 
 CLONE = "srv/nefia"
+LONG_SECONDS = 3000
+"""It only ends a hang. On busy cores, the package's build takes a quarter of an hour."""
 OWN_CAS = Path("/usr/local/share/ca-certificates")
 
 
@@ -57,5 +60,10 @@ class BareMachine:
         return f"{self.proxy.export} && cd /{CLONE} && {command}"
 
     def type(self, command: str, *, fails: bool = False) -> str:
-        """Run a command in the clone, as root."""
-        return self.machine.type(self.in_clone(command), fails=fails)
+        """As `Machine.type`, in the clone, and with time for a download or a build."""
+        print(f"{time.strftime('%T')} {self.machine}# {command}", flush=True)
+        line = f"exec 2>&1; {self.in_clone(command)}"
+        done = self.machine.run("sh", "-c", line, check=not fails, seconds=LONG_SECONDS)
+        print(done.stdout, end="", flush=True)
+        assert bool(done.returncode) == fails, f"{self.machine}: {command} should have failed"
+        return done.stdout
