@@ -171,10 +171,8 @@ feature level 12, only the command line and MCP refuse a loss.
 
 ## Error codes
 
-The command line exits with 0 on success, 1 on failure, 2 for wrong usage or configuration, 3 if
-`status --check` finds a problem, 4 without a leader or cluster, 5 if a safety check refuses, 6 for
-permissions or TLS, 7 if the outcome is unknown, 8 if no daemon answers, 9 if a push has failed and
-the last good version serves again, and 130 after Ctrl-C.
+The column `exit` has the command line's exit code. [All commands](commands.md) begins with
+their meanings.
 
 | code | exit | meaning |
 |---|---|---|"""

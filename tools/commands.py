@@ -4,12 +4,15 @@ import inspect
 import re
 import sys
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 import click
 
 from nefia.cli.framework import commands_of
+from nefia.cli.help.examples import EXAMPLES
+from nefia.cli.help.exit_codes import OF_ANY_COMMAND, OF_COMMAND
+from nefia.cli.help.neighbours import neighbours_of
 from nefia.cli.root import HEADINGS, SHORTCUTS, root
 from tools.command_tree import constraints, global_options, own_options, spelling, usage, walk
 
@@ -22,7 +25,7 @@ INTRODUCTION = """\
 <!-- Made by `python -m tools.commands`. -->
 
 This page has the same text as `--help` and `man nefia`. [The command line](command-line.md) adds
-what scripts need, and the admin API has the [exit codes](admin-api.md#error-codes).
+what scripts need.
 """
 TABLE_OF_OPTIONS = ("| option | meaning |", "|---|---|")
 
@@ -34,6 +37,7 @@ def render() -> str:
     rows = Counter(_row(option) for each in commands.values() for option in own_options(each))
     shared = [row for row, count in rows.most_common() if count >= SHARED_BY]
     lines = [INTRODUCTION, *_overview(), *_common_options(shared)]
+    lines += ["## Exit codes", "", *_exit_codes(OF_ANY_COMMAND)]
     for name, command in commands.items():
         level = "##" if name.count(" ") == 1 else "###"
         lines += [f"{level} {name}", ""]
@@ -49,10 +53,14 @@ def _overview() -> Iterator[str]:
     yield "| purpose | commands |"
     yield "|---|---|"
     for heading, words in HEADINGS.items():
-        names = [f"{SHORTCUTS[word]} {word}" if word in SHORTCUTS else word for word in words]
-        links = map(_link, words, (f"nefia {name}" for name in names), strict=False)
+        links = [_link(word, _full_name(word)) for word in words]
         yield f"| {heading} | {', '.join(links)} |"
     yield ""
+
+
+def _full_name(name: str) -> str:
+    """Return the heading of a command, also for its shortcut."""
+    return f"nefia {SHORTCUTS[name]} {name}" if name in SHORTCUTS else f"nefia {name}"
 
 
 def _common_options(shared: list[str]) -> Iterator[str]:
@@ -81,6 +89,27 @@ def _command(name: str, command: click.Command, shared: list[str]) -> Iterator[s
         yield from (*TABLE_OF_OPTIONS, *rows, "")
     if common := [f"`{option.opts[0]}`" for option in options if _row(option) in shared]:
         yield from (f"[Common options](#common-options): {', '.join(common)}.", "")
+    yield from _ending(root.usual_name(name.removeprefix("nefia ")))
+
+
+def _ending(name: str) -> Iterator[str]:
+    if neighbours := neighbours_of(name):
+        yield from ("| similar command | when to take it |", "|---|---|")
+        for other, when in neighbours.items():
+            yield f"| {_link(other, _full_name(other))} | {_escaped(when)} |"
+        yield ""
+    if name in OF_COMMAND:
+        yield from _exit_codes(OF_COMMAND[name])
+    if name in EXAMPLES:
+        yield from ("| example | purpose |", "|---|---|")
+        yield from (f"| `{line}` | {_escaped(what)} |" for line, what in EXAMPLES[name].items())
+        yield ""
+
+
+def _exit_codes(meanings: Mapping[int, str]) -> Iterator[str]:
+    yield from ("| exit code | meaning |", "|---|---|")
+    yield from (f"| {code} | {_escaped(meaning)} |" for code, meaning in meanings.items())
+    yield ""
 
 
 def _row(option: click.Option) -> str:

@@ -1,11 +1,15 @@
 """Generates the man page from the commands: `python -m tools.manual > packaging/nefia.1`."""
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from typing import Any
 
 import click
 
 from nefia import __version__
+from nefia.cli.help.examples import EXAMPLES
+from nefia.cli.help.exit_codes import OF_ANY_COMMAND, OF_COMMAND
+from nefia.cli.help.neighbours import neighbours_of
 from nefia.cli.root import root
 from tools.command_tree import constraints, global_options, own_options, spelling, usage, walk
 
@@ -30,7 +34,7 @@ and
 .B remove\\-peer
 must run on the leader. Results go to stdout, and everything else to stderr.
 .SH OPTIONS
-These options may come before or after any command. \\-\\-help describes a command.
+These options may come before or after any command. \\-h or \\-\\-help describes a command.
 """
 ENDING = """\
 .SH FILES
@@ -76,18 +80,6 @@ or
 Turns off colours.
 .SH EXIT STATUS
 """
-EXITS = (
-    ("0", "Success."),
-    ("1", "Failed."),
-    ("2", "Invalid usage or configuration."),
-    ("3", "Degraded (cluster status --check)."),
-    ("4", "No leader, no quorum, or no cluster."),
-    ("5", "Refused by a safety check."),
-    ("6", "Permission denied, or a TLS error."),
-    ("7", "Outcome unknown: repeat it with the request id."),
-    ("8", "No daemon answers."),
-    ("130", "Interrupted by Ctrl-C."),
-)
 
 
 def render() -> str:
@@ -101,8 +93,7 @@ def render() -> str:
         if command is not root:
             lines += _command(name, command)
     lines.append(ENDING.rstrip())
-    for code, meaning in EXITS:
-        lines += [".TP", f".B {code}", _text(meaning)]
+    lines += _definitions(OF_ANY_COMMAND)
     return "\n".join(lines) + "\n"
 
 
@@ -111,6 +102,22 @@ def _command(name: str, command: click.Command) -> Iterator[str]:
     yield _text(command.help or "")
     for option in own_options(command):
         yield from _option(option)
+    name = root.usual_name(name.removeprefix("nefia "))
+    neighbours = {f"nefia {other}": when for other, when in neighbours_of(name).items()}
+    for title, table in (
+        ("Similar commands", neighbours),
+        ("Exit codes", OF_COMMAND.get(name)),
+        ("Examples", EXAMPLES.get(name)),
+    ):
+        if table:
+            yield from (".PP", f"{title}:", *_definitions(table))
+
+
+def _definitions(table: Mapping[Any, str]) -> Iterator[str]:
+    for term, meaning in table.items():
+        # troff would take quotes for the bounds of an argument, or make them typographic.
+        literal = _text(str(term)).replace('"', "\\(dq").replace("'", "\\(aq")
+        yield from (".TP", f".B {literal}", _text(meaning))
 
 
 def _option(option: click.Option) -> Iterator[str]:

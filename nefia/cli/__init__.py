@@ -4,6 +4,7 @@ Each command or group has a module or package of its name. They share:
 
 * `framework`: global options, requests to the daemon, and errors as exit codes.
 * `options`, `completion`: common options, and shell completion of names.
+* `help`: the examples, exit codes and similar commands with which a command's help ends.
 * `output`, `paging`: tables, JSON, YAML and error messages.
 * `node_client`, `processes`, `trial_tasks`: helpers for `bench`, `drill` and `dev`.
 

@@ -32,6 +32,7 @@ from nefia.client.attempts import BETWEEN_LEADERS, RETRY_SECONDS, Attempts, paus
 from nefia.client.state_dir import socket_for_client
 lazy from nefia.api.cluster import GetStatus, Init, Via
 lazy from nefia.api.remarks import MachineFault, declaration_of
+lazy from nefia.cli.help.ending import write_ending
 lazy from nefia.config import Config, load
 
 SLOW_SECONDS = 150.0
@@ -238,6 +239,17 @@ class NefiaCommand(click.Command):
             self.params.append(form)
         self.params += _global_options()
 
+    def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        top = ctx.find_root().command
+        if isinstance(top, Root):
+            write_ending(formatter, top.usual_name(_name_after_nefia(ctx)))
+
+
+def _name_after_nefia(context: click.Context) -> str:
+    if context.parent is None:
+        return ""
+    return f"{_name_after_nefia(context.parent)} {context.command.name}".strip()
+
 
 class LazyCommands(MutableMapping[str, click.Command]):
     """A group's commands, each of which is imported only when it is needed.
@@ -318,6 +330,14 @@ class Root(Group):
 
     def headings(self, ctx: click.Context) -> Mapping[str, Iterable[str]]:
         return self._headings
+
+    def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        write_ending(formatter, "")
+
+    def usual_name(self, command: str) -> str:
+        """Return a command's shortcut if it has one, and otherwise its name as it is given."""
+        group, _, name = command.partition(" ")
+        return name if self._shortcuts.get(name) == group else command
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name in self._shortcuts:

@@ -2,8 +2,10 @@
 
 import os
 import sys
+from collections.abc import Sequence
 
 import click
+lazy from click.shell_completion import CompletionItem
 
 from nefia import __version__
 from nefia.cli.framework import LazyCommands, Root, Setup, pass_setup
@@ -19,13 +21,17 @@ HEADINGS = {
     "Manage the cluster": ("cluster", "service", "data", "config", "cert", "alerts"),
     "Run work": ("queue", "kv", "session", "event"),
     "Back up and test": ("backup", "restore", "snapshot", "drill", "bench"),
-    "Other commands": ("mcp", "completion", "version"),
+    "Other commands": ("mcp", "completion", "version", "help"),
 }
 SHORTCUTS = {"status": "cluster", "why": "cluster", "members": "cluster"}
 
 
 @click.group(
-    cls=Root, commands=LazyCommands(command_places()), headings=HEADINGS, shortcuts=SHORTCUTS
+    cls=Root,
+    commands=LazyCommands(command_places()),
+    headings=HEADINGS,
+    shortcuts=SHORTCUTS,
+    context_settings={"help_option_names": ["-h", "--help"]},
 )
 @click.version_option(__version__, message="nefia %(version)s")
 def root() -> None:
@@ -135,7 +141,7 @@ def dev(
 def version() -> None:
     """Print the version and the build id.
 
-    The JSON also has the versions of Python and of its OpenSSL, which the Debian package carries.
+    The JSON also has the versions of Python and of its OpenSSL, which nefia may carry.
     """
     import platform
     import ssl
@@ -166,3 +172,32 @@ def completion(context: click.Context, shell: str) -> None:
     # click's script for zsh detects autoloading only at the first Tab, so the second would fail.
     source = source.replace("$zsh_eval_context[-1] == loadautofunc", "$funcstack[1] == _nefia")
     show({"shell": shell, "script": source}, source)
+
+
+def _context_of(top: click.Context, words: Sequence[str]) -> click.Context:
+    """Return the context of the command with this name. Raises UsageError if there is none."""
+    context = top
+    for word in words:
+        if not isinstance(context.command, click.Group):
+            break  # The other words are that command's arguments.
+        name, command, _ = context.command.resolve_command(context, [word])
+        if command is None:  # During completion, click raises nothing.
+            break
+        context = click.Context(command, parent=context, info_name=name)
+    return context
+
+
+def _command_names(context: click.Context, _: click.Parameter, begun: str) -> list[CompletionItem]:
+    found = _context_of(context.find_root(), context.params.get("command") or ())
+    if not isinstance(found.command, click.Group):
+        return []
+    return found.command.shell_complete(found, begun)
+
+
+@root.command("help")
+@click.argument("command", nargs=-1, shell_complete=_command_names)
+@click.pass_context
+def help_(context: click.Context, command: tuple[str, ...]) -> None:
+    """Describe a command, as its --help does."""
+    text = _context_of(context.find_root(), command).get_help()
+    show({"help": text}, *text.splitlines())

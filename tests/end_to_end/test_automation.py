@@ -145,7 +145,7 @@ def use_the_state(run) -> None:
 
 def operate(run) -> None:
     for command in (
-        *("version", "completion bash", "config check", "config push --dry-run"),
+        *("version", "help", "completion bash", "config check", "config push --dry-run"),
         *("config push --yes", "config history", "config diff", "config rollback 1 --dry-run"),
         *("cert ca", "cert issue --node a", "cert inspect a/cluster-cert.pem", "cert operator-key"),
         *(f"cluster {verb}" for verb in ("status", "members", "history", "why", "watch")),

@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 
 from nefia import __version__
-from tests.lab.procedures import YAML, first_config, form_cluster
+from nefia.cli.help.examples import EXAMPLES
+from tests.lab.first_hub import preset_timeouts
 from tests.lab.site import Site
 from tests.trials.bare_machines import CLONE, BareMachine, bare_image
 from tests.trials.installer import INSTALL, installed
@@ -18,6 +19,7 @@ pytestmark = pytest.mark.timeout(3600)
 
 MIDWAY = 10_000_000
 """This many bytes end within the downloads from conda-forge."""
+_, SCRIPTED_SETUP = EXAMPLES["setup"]
 VERSIONS = "usr/local/lib/nefia"
 
 
@@ -61,11 +63,11 @@ def test_the_script_fetches_upgrades_and_removes_its_python(
     bare.proxy.allowance = {}
     assert "nefia setup" in bare.type(INSTALL)
     assert_runs_the_locked_python(bare)
-    bare.type("runuser -u nefia-portal -- nefia version && command -v ip wg dnsmasq")
+    bare.type("runuser -u nefia-portal -- nefia version && which ip wg dnsmasq")
     assert not bare.type("git status --porcelain --ignored | grep '^!!' || true")
     assert not (machine.root / "root/.cache").exists()
-    machine.write(YAML, first_config(timeouts))
-    form_cluster(machine)
+    preset_timeouts(machine, timeouts)
+    assert "nefia cluster join" in machine.type(SCRIPTED_SETUP)
     assert debian_site.leader() is machine
 
     files = installed(machine.root)

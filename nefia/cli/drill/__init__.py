@@ -55,10 +55,8 @@ MANUAL_ANNOUNCEMENT = (
 def drill(setup: Setup, /, kind: str, yes: bool, patience: float) -> int:
     """Test a failover: measure the downtime, and check for data loss.
 
-    Meanwhile the drill pushes tasks that no worker can claim, and removes them afterwards. It exits
-    with 1 if a guarantee was broken, and with 5 if it was refused and did nothing.
-
-    After the move it runs nefia tunnel test for each tunnel, which does not change the exit code.
+    Meanwhile the drill pushes tasks that no worker can claim, and removes them afterwards. After
+    the move it runs nefia tunnel test for each tunnel.
     """
     if not 0 < patience <= MAX_PATIENCE_SECONDS:
         raise InvalidArgument("--patience must be greater than zero and at most 10m")

@@ -25,7 +25,10 @@ lazy from nefia.cli.session.ssh import EXIT_SSH_FAILED
 
 @click.group(cls=Group)
 def session() -> None:
-    """Run commands in SSH sessions, which survive a failover.
+    """Run commands over SSH, in a directory that the cluster remembers.
+
+    A session is a replicated record of a host, a user and a working directory. That record
+    survives a failover. An SSH connection does not, and neither do a shell's variables.
 
     A session's id may be shortened to a unique prefix of at least 8 digits.
     """
@@ -84,8 +87,7 @@ def execute(
 
     A COMMAND of one argument is a line for the remote shell. Several arguments arrive unchanged.
 
-    The output and the exit code are the command's own. If ssh or nefia fails, the exit code is 255.
-    Stopping this command or ssh does not stop the remote command.
+    The output is the command's own. Stopping this command or ssh does not stop the remote command.
     """
     try:
         return run_in_session(setup, session_id, command, ssh_config)

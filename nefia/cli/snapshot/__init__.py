@@ -85,7 +85,7 @@ _FILE = click.argument("file", type=click.Path(path_type=Path))
 
 @click.group(cls=Group)
 def snapshot() -> None:
-    """Back up, inspect and restore the replicated state."""
+    """Save, inspect and restore the replicated state, without the configuration and the keys."""
 
 
 @snapshot.command()
@@ -93,10 +93,10 @@ def snapshot() -> None:
 @timeout_option
 @pass_setup
 def save(setup: Setup, file: Path) -> None:
-    """Back up the replicated state to FILE, and verify it.
+    """Save the replicated state to FILE, unencrypted, and verify it.
 
-    The backup has the state that this node has applied. If no daemon is running, it is the newest
-    snapshot on disk. The command fails if the file may be out of date, although it has written it.
+    FILE has the state that this node has applied. If no daemon is running, it has the newest
+    snapshot on disk.
     """
     source, saved_ms = current_snapshot(setup, setup.load().data_dir)
     summary = write(source, file, saved_ms)
@@ -181,7 +181,7 @@ def _leaders_last_index(setup: Setup) -> int:
 )
 @click.option("--service", metavar="NAME", help="The tunnel for --policy, if there are several.")
 def inspect(file: Path, policy: bool, service: str | None) -> None:
-    """Verify the backup in FILE, and show what it holds."""
+    """Verify the snapshot in FILE, and show what it holds."""
     if service and not policy:
         raise InvalidArgument("--service needs --policy")
     summary = summarize(file)

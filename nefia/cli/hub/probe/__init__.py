@@ -34,8 +34,7 @@ def test_path(setup: Setup, device: str, host: str, service: str) -> int:
     tunnel's defaults and no group. A single argument is the HOST if it is an IP address or has a
     port.
 
-    Run it as root, best on a standby, whose packets also pass the leader's firewall. It exits with
-    1 if a step fails, and with 5 if it could not dial.
+    Run it as root, best on a standby, whose packets also pass the leader's firewall.
     """
     if not host and (":" in device or ip_of(device)):
         host = device
