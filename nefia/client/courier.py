@@ -310,15 +310,8 @@ class Courier:
         (report,) = _reports([held])
         request_id = f"{self._slot}-{report.token}"
         if report.outcome == "done":
-            ack = replace(
-                api.QueueAck(report.id, report.token, report.result), ending=report.ending
-            )
-            try:
-                self._send(replace(ack, error=report.error), request_id)
-            except InvalidArgument:
-                if not report.error:
-                    raise
-                self._send(ack, request_id)  # A daemon of 0.10.0 lacks that parameter.
+            ack = api.QueueAck(report.id, report.token, report.result)
+            self._send(replace(ack, ending=report.ending, error=report.error), request_id)
         elif report.outcome == "failed":
             failure = api.QueueFail(report.id, report.token, report.error, report.retry_after)
             self._send(replace(failure, ending=report.ending), request_id)

@@ -152,7 +152,7 @@ def _merged(status: Status, own: list[Coded], recorded: list[Condition]) -> list
             continue  # This node no longer sees it, so it is over.
         if other.code == MemberUnreachable.code() and other.node_id == node:
             continue  # A node that can read this is either back, or has an old copy of the record.
-        # A daemon of 0.10.0 sends only the general remedy.
+        # A newer release's code has only the remedy that came with it.
         remedy = remedy_of(other) or other.remedy
         conditions.append(replace(other, is_seen_here=False, remedy=remedy))
     return sorted(conditions, key=lambda each: _urgency(each, status))

@@ -30,7 +30,6 @@ from nefia.base.errors import (
     Conflict,
     InvalidArgument,
     NefiaError,
-    NewerFormat,
     NotLeader,
     Overloaded,
     Permission,
@@ -154,7 +153,7 @@ class Question:
     address: str
     proof: str
     takes_body: str = ""
-    """Not empty if it can take large `files:`. A machine with 0.10.0 cannot."""
+    """A member with 0.11.0 sends large `files:` only if this is not empty."""
 
     @classmethod
     def parse(cls, line: bytes) -> Question:
@@ -489,11 +488,6 @@ class Inviter:
             )
         self._allow(time_limit, ANSWER_SECONDS)
         text, body = await self._redeem(invitation, key, question.address, remote)
-        if body and not question.takes_body:
-            raise NewerFormat(
-                "the services' files: are too large for the new machine's version of nefia",
-                hint="install the version of nefia that the member runs, and run the line again",
-            )
         secret = bytes.fromhex(invitation.secret)
         return {"answer": text, "proof": prove(secret, WELCOME, *said, text.encode())}, body
 

@@ -200,8 +200,7 @@ def test_a_command_that_got_the_signal_of_its_whole_service_has_failed(code, ret
     assert failure.retry_after == 0
 
 
-def test_a_failed_result_has_only_the_fields_that_every_release_reads(monkeypatch):
-    """The `--wait` of 0.5.0 takes a result with another field for a success."""
+def test_a_failed_result_has_only_the_fields_by_which_the_state_knows_it(monkeypatch):
     monkeypatch.setenv("BACKUP_KEY", "/var/backups/database")
     script = "echo cannot reach database; exit 3"
     result = command(script, retry_on=frozenset()).run(task(), HELD).whole

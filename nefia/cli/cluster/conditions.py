@@ -27,7 +27,7 @@ def conditions(setup: Setup) -> None:
         line(f"  since: {each.since}")
         if each.is_gone:
             line("  now: over, but it stays listed for a while in case it returns")
-        # A daemon of 0.10.0 sends only the general remedy.
+        # A newer release's code has only the remedy that came with it.
         if remedy := remedy_of(each) or each.remedy:
             line(f"  what to do: {remedy}")
     if not answer.result.conditions:

@@ -173,7 +173,7 @@ def first_names(names: Sequence[str]) -> tuple[str, ...]:
 
 
 def _stored(result: CommandResult, ending: Ending) -> ShortenableResult:
-    # The `--wait` of 0.5.0 takes a result with fields that it does not know for a success.
+    # The state recognizes a failed command's result by its three fields, and then shortens it.
     whole = result.with_notes_as_output() if result.exit_code else result
     short = result.without_output()
     return ShortenableResult(msgspec.to_builtins(whole), msgspec.to_builtins(short), ending)
