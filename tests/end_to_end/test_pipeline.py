@@ -29,7 +29,7 @@ def do(task, lease):
     else:
         with open(finished, "a") as file:
             print(number, file=file)
-    return "r" * 4_000
+    return None if number % 16 else "r" * 10_000  # A result holds its room for a minute.
 
 nefia.Worker(client, queue, do, lease=5).run()
 """
@@ -46,6 +46,7 @@ def fill(client):
     raise AssertionError("the state has taken everything")
 
 
+@pytest.mark.timeout(900)
 def test_an_accepted_backlog_gets_done(tmp_path):
     finished = tmp_path / "finished"
     finished.touch()

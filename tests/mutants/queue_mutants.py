@@ -40,6 +40,64 @@ def _room(name: str, file: str, old: str, new: str, test: str) -> Mutant:
     return _mutant(f"the state's room: {name}", file, old, new, (test,))
 
 
+def _work(name: str, file: str, old: str, new: str, test: str) -> Mutant:
+    return _mutant(f"work goes on: {name}", file, old, new, (test,))
+
+
+RESERVES = "nefia/state/queue/reserves.py"
+RESERVE_TESTS = "tests/state/test_reserves.py"
+WORK_MUTANTS = (
+    _work(
+        "a running task has no reserve",
+        RESERVES,
+        "if not isinstance(command, commands.ByTask):",
+        "if True:",
+        f"{RESERVE_TESTS}::test_each_attempt_of_a_running_task_may_push_once",
+    ),
+    _work(
+        "the reserve has no bound",
+        RESERVES,
+        "return waiting_bytes <= base_bytes",
+        "return True or base_bytes",
+        f"{RESERVE_TESTS}::test_tasks_that_push_and_fail_cannot_stop_the_claims",
+    ),
+    _work(
+        "one queue blocks the others",
+        RESERVES,
+        "return held_bytes <= min(",
+        "return False and min(",
+        f"{RESERVE_TESTS}::test_the_failures_of_one_queue_block_no_other",
+    ),
+    _work(
+        "a key makes a schedule",
+        "nefia/state/queue/facts.py",
+        "if task.schedule is not None:",
+        "if task.schedule:",
+        "tests/state/test_task_facts.py::test_a_key_that_looks_like_a_period_makes_no_schedule",
+    ),
+    _work(
+        "a failed run is repeated",
+        ATTEMPTS,
+        " or is_final:",
+        ":",
+        "tests/state/test_runs_like_cron.py::test_what_is_repeated",
+    ),
+    _work(
+        "a restored command runs again",
+        CLAIMING,
+        "if task.is_restored and",
+        "if False and",
+        "tests/state/test_restored_commands.py::test_only_a_command_with_a_handle_is_claimed_again",
+    ),
+    _work(
+        "an attempt begins beside a thread of the last",
+        "nefia/client/async_worker.py",
+        "if earlier is not None and earlier.is_going_on:",
+        "if False:",
+        "tests/client/test_async_attempts.py::test_no_attempt_begins_while_the_thread_of_the_last_one_runs",
+    ),
+)
+
 ROOM_MUTANTS = (
     _room(
         "overdue slots beyond one change's bound stay",
@@ -116,6 +174,7 @@ ROOM_MUTANTS = (
 )
 
 QUEUE_MUTANTS = (
+    *WORK_MUTANTS,
     *ROOM_MUTANTS,
     _mutant(
         "a task is taken back from who has asked for it again",

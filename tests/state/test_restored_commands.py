@@ -55,7 +55,8 @@ def test_only_a_command_with_a_handle_is_claimed_again(driver, go_back, kind):
     driver.machine = reloaded(driver.machine)
     later = driver.push(queue="q", host="web-2")
     driver.wait(60_000)
-    assert [claim(driver, kind).id, claim(driver, kind).id] == [begun.id, later.id]
+    assert claim(driver, kind).id == begun.id
+    assert claim(driver, kind).id == later.id
     dead = driver.machine.get_task(waiting.id)
     assert (dead.state, dead.error, dead.ending) == (DEAD, RESTORED, Ending.UNKNOWN)
     driver.do(c.RetryTask(waiting.id))
