@@ -11,18 +11,27 @@ import click
 from nefia.api.cluster import GetStatus
 from nefia.api.data import AcceptedDirectory, DataAccept, DataList, MarkedDirectory
 from nefia.api.remarks.data import UNDER_THE_MOUNT
-from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound, Permission
+from nefia.base.errors import (
+    Conflict,
+    InvalidArgument,
+    LossNotAccepted,
+    NefiaError,
+    NotFound,
+    Permission,
+)
 from nefia.base.text import without_controls
+from nefia.cli.confirmation import confirm
 from nefia.cli.data_loss import confirm_start_on_other_data
 from nefia.cli.field_options import field_option
 from nefia.cli.framework import Group, Setup, pass_setup
-from nefia.cli.options import reading_state
-from nefia.cli.output import line, show_data, show_table
-lazy from nefia.config import ServiceConfig
+from nefia.cli.options import reading_state, yes_option
+from nefia.cli.output import line, note, show_data, show_table
+lazy from nefia.config import Config, ServiceConfig
 lazy from nefia.config.data_places import Place, layout_of, local_data_of, places_by_service
 lazy from nefia.config.kinds import kind_of
 lazy from nefia.config.schema.data import data_directory
 lazy from nefia.services.data import directories
+lazy from nefia.services.shares import advice
 
 ACCEPT_SECONDS = 24 * 3600.0
 """A digest reads every byte of the data."""
@@ -58,7 +67,7 @@ def list_(setup: Setup) -> None:
 @click.option("--shared", is_flag=True, help="A DIRECTORY that nefia.yaml lacks is a share.")
 @field_option(DataAccept, "holder", metavar="NODE", default="")
 @field_option(DataAccept, "accept_loss")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@yes_option
 @pass_setup
 def accept(
     setup: Setup, paths: Sequence[str], *, shared: bool, holder: str, accept_loss: bool, yes: bool
@@ -72,7 +81,8 @@ def accept(
     status = setup.call(GetStatus())
     node_id = status.node_id
     known = {each.path: each for each in setup.call(DataList()).directories}
-    services = setup.load().services
+    config = setup.load()
+    services = config.services
     declared = places_by_service(services, creates=True)
     places = _chosen([each for its in declared.values() for each in its], paths, shared=shared)
     new = [each for each in places if not _is_accepted(each, known.get(each.path), node_id)]
@@ -82,6 +92,7 @@ def accept(
         confirm_start_on_other_data(status, yes=yes)
     else:
         _require_no_link_out(new, services, declared)
+    _confirm_exposed_shares(config, new, yes=yes)
     token = secrets.token_hex(directories.TOKEN_BYTES)
     try:
         for each in new:
@@ -107,6 +118,8 @@ def accept(
             "no service in this node's nefia.yaml has data or shared_data",
             hint="add the key, or name the directory",
         )
+    for sentence in advice.shared_caches(each.path for each in places if each.is_shared):
+        note(sentence)
     accepted = [each.path for each in places]
     if show_data({"directories": accepted, "left": left, "changed": bool(new or left)}):
         return
@@ -115,6 +128,20 @@ def accept(
         line(f"{each.path} {what}{'' if each in new else ', as before'}.")
     for path in left:
         line(f"The services leave {path}.")
+
+
+def _confirm_exposed_shares(config: Config, new: Sequence[Place], *, yes: bool) -> None:
+    """The daemon may not have read this nefia.yaml, or have any service yet, so this asks."""
+    risks = advice.exposed(config, (each.path for each in new if each.is_shared))
+    for risk in risks:
+        note(f"warning: {risk}.")
+    if risks:
+        confirm(
+            "Accept that a failover can then lose acknowledged writes, or corrupt a database?",
+            yes=yes,
+            hint="to accept that risk, add --yes",
+            refusal=LossNotAccepted,
+        )
 
 
 def _always_mounted(

@@ -191,6 +191,8 @@ class Sync(_Message, frozen=True, tag="sync"):
 
     seq: int
     share: Share
+    is_in_use: bool = False
+    """A service still runs on it, so no earlier sync counts."""
 
 
 class Ask(_Message, frozen=True, tag="ask"):

@@ -303,8 +303,8 @@ class GuardLoop:
                 machine.interrupt(now, name, reason)
             case Fence(name):
                 machine.fence(now, name)
-            case Sync(seq, share):
-                machine.sync(now, seq, share)
+            case Sync(seq, share, is_in_use):
+                machine.sync(now, seq, share, is_in_use=is_in_use)
             case Ask(only):
                 plans = {name: plan for name, plan in machine.running.items() if only in ("", name)}
                 shown = {name: self._status(plan) for name, plan in plans.items()}

@@ -267,8 +267,10 @@ class TenureMachine:
         self._advance_time(now)
         self._holder_of(name).fence(name)
 
-    def sync(self, now: float, seq: int, share: Share) -> None:
+    def sync(self, now: float, seq: int, share: Share, *, is_in_use: bool = False) -> None:
         self._advance_time(now)
+        if is_in_use:
+            self._syncs.begin([share])
         self._syncs.ask(seq, share)
 
     def clean(self, now: float, seq: int, plans: Mapping[str, Plan]) -> None:

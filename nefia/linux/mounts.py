@@ -1,15 +1,23 @@
 """Mounted file systems, as /proc describes them (proc_pid_mountinfo(5))."""
 
+import ctypes
+import errno
 import os
 import re
 from pathlib import Path
 from typing import NamedTuple
+
+from nefia.base.linux import checked
 
 NFS_TYPES = ("nfs", "nfs4")
 
 _ESCAPE = re.compile(r"\\([0-7]{3})")
 _BYTES_THE_SERVER_HAS_WRITTEN = 5
 """Its place among the numbers after `bytes:` in an NFS mount's statistics."""
+_FORCE, _EXPIRE = 1, 4
+"""Flags of umount2(2)."""
+
+_libc = ctypes.CDLL(None, use_errno=True)
 
 
 class Mount(NamedTuple):
@@ -61,6 +69,28 @@ def mount_behind(fd: int) -> Mount:
         if mount.number == number:
             return mount
     raise OSError("its file system is no longer mounted")
+
+
+def sync_file_system(fd: int) -> None:
+    """Write out the cache of an open file's file system. No signal ends that. Raises OSError."""
+    checked(_libc.syncfs(fd))
+
+
+def force_unmount(root: int) -> None:
+    """Fail the pending requests of the mount whose root is open. Raises OSError, usually EBUSY."""
+    checked(_libc.umount2(b"/proc/self/fd/%d" % root, _FORCE))
+
+
+def require_right_to_force(root: int) -> None:
+    """Raise the error that `force_unmount` would get for lack of a privilege, without its effect.
+
+    The kernel refuses this pair of flags, but only after it has checked the privileges.
+    """
+    try:
+        checked(_libc.umount2(b"/proc/self/fd/%d" % root, _FORCE | _EXPIRE))
+    except OSError as error:
+        if error.errno != errno.EINVAL:
+            raise
 
 
 def backlog_of(point: str) -> int:

@@ -7,6 +7,7 @@ the message of a set is NFTA_SET_NAME. Tests have nft itself read back what is b
 """
 
 import errno
+import os
 import re
 import struct
 import threading
@@ -27,12 +28,15 @@ from nefia.linux.netlink import (
     message,
 )
 
-INET, ARP = 1, 3
+INET, ARP, NETDEV = 1, 3, 5
 """Families of tables."""
 PREROUTING, INPUT, FORWARD, OUTPUT, POSTROUTING = 0, 1, 2, 3, 4
 """Hooks of the family inet."""
 ARP_INPUT, ARP_OUTPUT = 0, 1
+EGRESS = 1
+"""The hook of the family netdev at which packets leave a link, from Linux 5.16."""
 RAW_PRIORITY = -300
+META_ETHER_TYPE = 1
 META_MARK, META_INCOMING_LINK, META_OUTGOING_LINK, META_FAMILY, META_PROTOCOL = 3, 4, 5, 15, 16
 NETWORK_HEADER, TRANSPORT_HEADER = 1, 2
 EQUAL, UNEQUAL, LESS, AT_LEAST = 0, 1, 2, 5
@@ -49,6 +53,7 @@ _ACCEPT, _DROP = 1, 0
 _ADD, _UPDATE = 0, 1
 _VERDICT_REGISTER = 0
 _TIMEOUT_FLAG = 0x10
+_OWNER_FLAG = 0x2
 _INVERTED = 1
 _GENERIC = struct.Struct(">BBH")
 _NESTED = 0x8000
@@ -65,18 +70,24 @@ class Chain(NamedTuple):
 
 
 class Table:
-    """One table. Its messages take effect by `commit`, and its queries raise OSError."""
+    """One table. Its messages take effect by `commit`, and its queries raise OSError.
 
-    def __init__(self, name: str, family: int = INET) -> None:
+    If it `is_owned`, only the thread that has made it can change it, and `flush ruleset` spares it.
+    It then goes with that thread's socket.
+    """
+
+    def __init__(self, name: str, family: int = INET, *, is_owned: bool = False) -> None:
         self.family = family
+        self.is_owned = is_owned
         self._table = attribute(1, _text(name))
 
     # Messages.
 
     def replace(self) -> bytes:
         """Create the table empty, whether or not it exists."""
-        create = self._message(_NEW_TABLE, CREATE)
-        return create + self.delete() + create
+        flags = number(2, _OWNER_FLAG) if self.is_owned else b""
+        ensure = self._message(_NEW_TABLE, CREATE)
+        return ensure + self.delete() + self._message(_NEW_TABLE, CREATE, flags)
 
     def delete(self) -> bytes:
         return self._message(_DELETE_TABLE, 0)
@@ -99,8 +110,12 @@ class Table:
             for some in batched(map(_element, keys), _ELEMENTS)
         )
 
-    def add_chain(self, name: str, hook: int, priority: int, kind: str = "filter") -> bytes:
-        hooked = nest(4, number(1, hook), number(2, priority))
+    def add_chain(
+        self, name: str, hook: int, priority: int, kind: str = "filter", *, link: str = ""
+    ) -> bytes:
+        """Add a chain with a hook. In the family netdev, that is the hook of one `link`."""
+        device = attribute(3, os.fsencode(link) + b"\0") if link else b""
+        hooked = nest(4, number(1, hook), number(2, priority), device)
         details = hooked + number(5, _ACCEPT) + attribute(7, _text(kind))
         return self._message(_NEW_CHAIN, CREATE, attribute(3, _text(name)), details)
 

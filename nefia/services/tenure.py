@@ -47,12 +47,14 @@ from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import GuardLost, NefiaError, ServiceFailed
 from nefia.config import ServiceConfig
 from nefia.guard.ipc import FencingSupport
+from nefia.guard.share_fence.protocol import View
 from nefia.guard.stop_budget import extension_of
 from nefia.node.cluster import followers
 from nefia.node.job_wait import JobWait, State
 from nefia.node.leader_services import LeaderServices
 from nefia.node.node import Node
 from nefia.node.outages.attendance import Attendance
+from nefia.raft.timing import epoch_of
 from nefia.services import fencing_status
 from nefia.services.interface import (
     NO_SOCKETS,
@@ -173,6 +175,8 @@ class TenureManager(LeaderServices):
         self._job_timeouts: Counter[str] = Counter()
         self._lease_end = -math.inf
         """The end of the lease that Raft has earned. The guard may not have heard of it yet."""
+        self._informed_term = 0
+        """The last term in which this node has led and has known all earlier tenures."""
         self._were_up: list[str] = []
         """The vital services that were starting or running when a tenure last ran."""
         self._has_lost_term = False
@@ -181,6 +185,7 @@ class TenureManager(LeaderServices):
         """Set and replaced when the list of services has been replaced."""
         self._guard_added = trio.Event()
         self._replica.observers.append(self._end_lapse_with_term)
+        self._replica.observers.append(self._show_tenures_to_shares)
         if guard is not None:
             self._observe(guard)
 
@@ -212,6 +217,7 @@ class TenureManager(LeaderServices):
             await self._reconfigured.wait()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._reports.run)
+            nursery.start_soon(self._open_shares, term)
             nursery.start_soon(self._follow_stopped_services)
             # In a resumed term, the earlier tenures were over before the one that has lapsed.
             if term != self._state.lapsed_term:
@@ -322,6 +328,9 @@ class TenureManager(LeaderServices):
     async def _begin(self, tenure: Tenure) -> bool:
         """Have the guard accept the tenure, and commit `acquired`. Return False if it refuses."""
         acquired: Command = AcquireTenure(tenure.term)
+        # The share fence must not take this node's own `acquired` for another node's.
+        self._informed_term = tenure.term
+        self._renew_shares()
         if self._guard is not None:
             try:
                 commitment = await self._guard.begin(tenure.term, self._lease_end, self._budget)
@@ -374,6 +383,8 @@ class TenureManager(LeaderServices):
                 self._report_uptime()
                 await self._state.wait_for_planned_stop()
                 until_stop.cancel_scope.cancel()
+            if self._guard is not None:
+                supervision.start_soon(self._guard.shares.watch_stop)
             await self.supervisor.stop(self._stop_reason)
             supervision.cancel_scope.cancel()
         if lost:
@@ -414,6 +425,7 @@ class TenureManager(LeaderServices):
 
     def renewed(self, lease_end: float) -> None:
         self._lease_end = lease_end
+        self._renew_shares()
         is_resumed = self._state.lapsed_term == self._replica.raft.term
         if self._guard is not None and (self._state.guard_has_accepted or is_resumed):
             self._deadlines.renewal_sent()
@@ -443,6 +455,32 @@ class TenureManager(LeaderServices):
     def _budget(self) -> float:
         """The stop budget, in seconds."""
         return self._replica.raft.options.stop_budget
+
+    # The gate before the shares.
+
+    async def _open_shares(self, term: int) -> None:
+        """Open the gate without waiting for a tenure.
+
+        After a cut, a killed service may hang in `close` behind the gate, and the next tenure waits
+        for that process. The fence keeps the gate shut if another node has had a tenure since.
+        """
+        await self._replica.inherited_state()
+        self._informed_term = term
+        self._renew_shares()
+
+    def _renew_shares(self) -> None:
+        """Like a virtual IP, the gate has most of the stop budget too."""
+        if self._guard is not None and self._informed_term == self._replica.raft.term:
+            self._guard.shares.renew(self._view(), self._lease_end + extension_of(self._budget))
+
+    def _show_tenures_to_shares(self) -> None:
+        if self._guard is not None and self._node.cluster_id:
+            self._guard.shares.seen(self._view())
+
+    def _view(self) -> View:
+        term = self._replica.raft.term
+        tenure_term = self._replica.applier.machine.service_lease.term
+        return View(self._node.cluster_id, epoch_of(term), term, tenure_term)
 
     # A planned stop.
 

@@ -8,6 +8,7 @@ from attrs import evolve
 
 from nefia.guard.ipc import Share
 from nefia.services.shares.claims import RETRY_SECONDS, ShareClaims
+from nefia.services.shares.locate import Found
 from tests.node.service_stubs import ServiceCluster, StubGuard, StubService
 
 NAS = Share("/mnt/nas", "/mnt/nas")
@@ -34,7 +35,7 @@ class SyncingGuard(StubGuard):
 
     def __init__(self, *arguments):
         async def locate(_service):
-            return (NAS,)
+            return [Found(NAS)]
 
         super().__init__(*arguments)
         self.services = [Database(each.config, self) for each in self.services]

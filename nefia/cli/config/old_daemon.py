@@ -4,11 +4,12 @@ from typing import Any
 
 import nefia
 from nefia.base.errors import NefiaError, NewerFormat
-from nefia.base.feature_levels import HOW_TO_UPGRADE, NEWEST_LEVEL, OLDEST_LEVEL
+from nefia.base.feature_levels import BEFORE_UPGRADE, HOW_TO_UPGRADE, NEWEST_LEVEL, OLDEST_LEVEL
 from nefia.cli.framework import Setup
 from nefia.client.admin_client import AdminClient
 lazy from nefia.cli.feature_parts import command_parts
 lazy from nefia.config import Config
+lazy from nefia.services.shares.advice import notes_for_services
 
 ANSWER_SECONDS = 5.0
 
@@ -45,7 +46,8 @@ def notes_before_upgrade(setup: Setup, config: Config) -> list[str]:
     if status_before_upgrade(setup) is None:
         return []
 
-    return [note for part in command_parts() for note in part.notes_before_upgrade(setup, config)]
+    notes = [note for part in command_parts() for note in part.notes_before_upgrade(setup, config)]
+    return [*notes, *(f"{BEFORE_UPGRADE} {each}" for each in notes_for_services(config))]
 
 
 def require_upgradable(setup: Setup) -> None:

@@ -132,6 +132,11 @@ class Lease:
         """The ruleset's generation in which the tables were last found intact."""
         self._missing_since = self._unrenewed_since = math.inf
 
+    @property
+    def end(self) -> float:
+        """The time until which packets may pass."""
+        return self._end
+
     def status(self) -> PlanStatus:
         now = boottime()
         is_held = self.is_wanted and now < self._missing_since + RESTORE_SECONDS
@@ -287,8 +292,12 @@ class Lease:
 
     def _send(self, table: Table, ticket: bytes, body: int) -> None:
         marked = (socket.SOL_SOCKET, socket.SO_MARK, self._marks[table])
-        if table.family == nft.ARP:
-            _arp_socket().sendmsg([_ARP_REQUEST, ticket, _NUMBER.pack(body)], [marked])
+        if table.family != nft.INET:
+            try:
+                _arp_socket().sendmsg([_ARP_REQUEST, ticket, _NUMBER.pack(body)], [marked])
+            except OSError as error:
+                if (table.family, error.errno) != (nft.NETDEV, errno.ENOBUFS):  # The rule's drop.
+                    raise
             return
         to = (socket.inet_ntoa(ticket), _DISCARD_PORT)
         # A socket that stayed open could occupy a tunnel's port. The rule's drop shows as EPERM.
@@ -347,13 +356,14 @@ def _arp_socket() -> socket.socket:
 def _renewal(table: Table, mark: bytes, longest_ms: int) -> bytes:
     """Return the messages for the sets and the chain that the module's description shows."""
     # Only the kernel's own frames pass ARP's output hook.
-    hook = nft.ARP_INPUT if table.family == nft.ARP else nft.OUTPUT
+    hook = {nft.INET: nft.OUTPUT, nft.ARP: nft.ARP_INPUT, nft.NETDEV: nft.EGRESS}[table.family]
+    link = "lo" if table.family == nft.NETDEV else ""
     is_foreign = nft.load_meta(nft.META_MARK) + nft.compare(nft.UNEQUAL, mark) + nft.accept()
     rules = (is_foreign, *_rules(table.family, longest_ms))
     return (
         table.add_set(_LEASE, _MARK_TYPE, 4, expires=True)
         + table.add_set(_TICKETS, _IPV4_TYPE, 4, expires=True)
-        + table.add_chain(_CHAIN, hook, _BEFORE_FIREWALLS)
+        + table.add_chain(_CHAIN, hook, _BEFORE_FIREWALLS, link=link)
         + b"".join(table.add_rule(_CHAIN, rule) for rule in rules)
     )
 
@@ -361,12 +371,11 @@ def _renewal(table: Table, mark: bytes, longest_ms: int) -> bytes:
 @cache
 def _rules(family: int, longest_ms: int) -> tuple[bytes, ...]:
     """Return the rules that are the same in each tenure."""
-    if family == nft.ARP:
-        link = nft.load_meta(nft.META_INCOMING_LINK)
-        ticket = nft.load_payload(nft.NETWORK_HEADER, 24, 4)
-    else:
-        link = nft.load_meta(nft.META_OUTGOING_LINK)
+    link = nft.load_meta(nft.META_INCOMING_LINK if family == nft.ARP else nft.META_OUTGOING_LINK)
+    if family == nft.INET:
         ticket = nft.is_family(socket.AF_INET) + nft.load_payload(nft.NETWORK_HEADER, 16, 4)
+    else:
+        ticket = nft.load_payload(nft.NETWORK_HEADER, 24, 4)
     opens_ticket = ticket + nft.add_to_set(_TICKETS, _ticket_ms(longest_ms))
     return (
         link + nft.compare(nft.UNEQUAL, struct.pack("=I", _LOOPBACK)) + nft.accept(),

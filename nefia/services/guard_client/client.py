@@ -36,6 +36,7 @@ from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import GuardLost
 from nefia.base.mask import Mask
 from nefia.base.procfs import still_runs
+from nefia.base.threads import in_thread
 from nefia.config import ServiceConfig
 from nefia.guard.identity import identity_of
 from nefia.guard.ipc import (
@@ -82,6 +83,8 @@ from nefia.services.guarded.promotions import Promotions
 from nefia.services.interface import Remains
 from nefia.services.kinds import kind_of
 from nefia.services.shares.claims import ShareClaims
+from nefia.services.shares.fence_client import FenceClient
+from nefia.services.shares.locate import Found, shares_of
 lazy from nefia.services.compose.keeper import ProjectKeeper
 
 UNIT_ONLY = "NEFIA_GUARD"
@@ -100,6 +103,8 @@ CONFIRMATION_SECONDS = 5.0
 """A guard that works has confirmed by this time after the daemon's start that nothing is left."""
 DEATH_SECONDS = 0.2
 """A killed guard that is still connected after this time waits inside the kernel."""
+MAX_SHARE_LOOKS = 8
+"""The most threads that may wait for shares that hang. Each attempt to start can leave one."""
 
 _STARTING = "the guard is starting"
 _log = structlog.get_logger("nefia.guard")
@@ -114,6 +119,7 @@ class GuardClient:
         state_dir: Path,
         clock: NodeClock,
         environment: Mapping[str, str],
+        own_paths: Sequence[Path] = (),
     ) -> None:
         self.on_lease: Callable[[float], None] = lambda lease_end: None
         self.on_remains: Callable[[], None] = lambda: None
@@ -149,7 +155,9 @@ class GuardClient:
         """The services that the guard was asked to run and that may not be gone, by name."""
         self.promotions = Promotions(state_dir, clock)
         self.failed_stops = FailedStops(state_dir, clock)
-        self.shares = ShareClaims(self, clock)
+        self._own_paths = (state_dir, *own_paths)
+        self._share_looks = trio.CapacityLimiter(MAX_SHARE_LOOKS)
+        self.shares = ShareClaims(self, clock, self._shares_of, FenceClient(state_dir, clock))
         self._is_fenced = True
         """False from the beginning of a tenure until the guard sends `Fenced`."""
         self._has_replaced_guard = False
@@ -297,6 +305,9 @@ class GuardClient:
         self._keep(self.kept - {name})
         if self.remains.pop(name, None):
             self.on_remains()
+
+    async def _shares_of(self, service: ServiceConfig) -> list[Found]:
+        return await in_thread(shares_of, service, self._own_paths, limiter=self._share_looks)
 
     # Finding, watching and replacing the guard.
 
@@ -595,12 +606,14 @@ async def open_guard(
     state_dir: Path,
     clock: NodeClock,
     environment: Mapping[str, str] | None = None,
+    own_paths: Sequence[Path] = (),
 ) -> AsyncIterator[GuardClient]:
     """Keep a guard available during the block. Its services are ended afterwards.
 
-    `environment` is added to this process's own for a guard that the daemon starts.
+    `environment` is added to this process's own for a guard that the daemon starts. No gate is
+    put before an NFS server that has one of the `own_paths`.
     """
-    client = GuardClient(services, state_dir, clock, environment or {})
+    client = GuardClient(services, state_dir, clock, environment or {}, own_paths)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(client.run)
         nursery.start_soon(client.doubt_inherited)
