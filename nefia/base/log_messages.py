@@ -192,6 +192,7 @@ MESSAGES = {
     "share_writes_discarded": "The pending writes to the shares were discarded; NFS works again.",
     "share_discard_failed": "Could not discard the pending writes; reboot this machine.",
     "share_record_failed": "The share fence could not save its state in /run.",
+    "service_saves": "The tenure has ended; a service with data on this node may still save it.",
     "stop_failed": "A planned stop failed, or had to kill the service.",
     "failed_stops_not_recorded": "Could not record a failed stop for the next daemon.",
     "stop_took_too_long": "A service did not stop within its timeout.",

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 import click
 
-from nefia.api.cluster import GetStatus
+from nefia.api.cluster import GetMembers, GetStatus
 from nefia.api.data import AcceptedDirectory, DataAccept, DataList, MarkedDirectory
 from nefia.api.remarks.data import UNDER_THE_MOUNT
 from nefia.base.errors import (
@@ -30,6 +30,7 @@ lazy from nefia.config import Config, ServiceConfig
 lazy from nefia.config.data_places import Place, layout_of, local_data_of, places_by_service
 lazy from nefia.config.kinds import kind_of
 lazy from nefia.config.schema.data import data_directory
+lazy from nefia.guard.stop_budget import SAVING_SECONDS
 lazy from nefia.services.data import directories
 lazy from nefia.services.shares import advice
 
@@ -93,6 +94,9 @@ def accept(
     else:
         _require_no_link_out(new, services, declared)
     _confirm_exposed_shares(config, new, yes=yes)
+    if accept_loss:
+        holders = {known[each.path].holder for each in new if each.path in known}
+        _confirm_silent_holders(setup, holders - {"", node_id}, yes=yes)
     token = secrets.token_hex(directories.TOKEN_BYTES)
     try:
         for each in new:
@@ -142,6 +146,17 @@ def _confirm_exposed_shares(config: Config, new: Sequence[Place], *, yes: bool) 
             hint="to accept that risk, add --yes",
             refusal=LossNotAccepted,
         )
+
+
+def _confirm_silent_holders(setup: Setup, holders: set[str], *, yes: bool) -> None:
+    """A script's --accept-loss is its consent, since a lost holder is what that option is for."""
+    members = setup.call(GetMembers()).members if holders else ()
+    for silent in (each.id for each in members if each.id in holders and not each.reachable):
+        note(
+            f"warning: {silent} does not answer. If it is only cut off, its services may go on "
+            f"saving there for up to {SAVING_SECONDS:g} s after the cut, while they start here."
+        )
+        confirm("Go on?", yes=yes or not os.isatty(0))
 
 
 def _always_mounted(

@@ -195,6 +195,13 @@ class Sync(_Message, frozen=True, tag="sync"):
     """A service still runs on it, so no earlier sync counts."""
 
 
+class ForbidSaving(_Message, frozen=True, tag="forbid_saving"):
+    """Kill these services if they save, and let them not save in this term: their data moves."""
+
+    seq: int
+    names: tuple[str, ...]
+
+
 class Ask(_Message, frozen=True, tag="ask"):
     """Ask for the `Statuses` of the running services."""
 
@@ -231,6 +238,7 @@ ToGuard: TypeAlias = (
     | Interrupt
     | Fence
     | Sync
+    | ForbidSaving
     | Ask
     | AskTail
     | AskOpenFiles
@@ -351,6 +359,15 @@ class Over(_Message, frozen=True, tag="over"):
     kept: tuple[str, ...] = ()
 
 
+class Saving(_Message, frozen=True, tag="saving"):
+    """The services that still save after their tenure, each with its directories.
+
+    It is sent at each change, and follows the hello if there are any. No `Over` waits for them.
+    """
+
+    services: dict[str, tuple[str, ...]]
+
+
 class Unsynced(_Message, frozen=True, tag="unsynced"):
     """The shares that an earlier daemon's services have left unsynced. It follows the hello."""
 
@@ -399,6 +416,7 @@ FromGuard: TypeAlias = (
     | Ending
     | Fenced
     | Over
+    | Saving
     | Unsynced
     | Statuses
 )

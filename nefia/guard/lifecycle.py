@@ -94,6 +94,8 @@ class Lifecycle:
     """The number of the main process."""
     is_main_due: bool = True
     """False until the `Finish` for which the plan's `main` waits."""
+    has_been_ready: bool = False
+    """Its whole start has succeeded."""
     deadline: float = math.inf
     """The time at which the current phase times out."""
     orphaned_at: float = -math.inf
@@ -207,6 +209,27 @@ class Lifecycles:
         """Return the names of the running services that the kernel would silence in time."""
         return [name for name, plan in self.running.items() if plan.has_kernel_lease()]
 
+    def able_to_save(self) -> list[str]:
+        """Return the names of the services that have started, and may save after the tenure."""
+        return [
+            service.name
+            for service in self._services.values()
+            if service.plan.saves_in
+            and service.has_been_ready
+            and service.needs_lease
+            and not service.plan.stops_last()
+        ]
+
+    @property
+    def directories(self) -> dict[str, tuple[str, ...]]:
+        return {name: service.plan.saves_in for name, service in self._services.items()}
+
+    @property
+    def stops_due(self) -> float:
+        """The time at which the next graceful stop has to be ended by force."""
+        stopping = (each for each in self._services.values() if each.phase is Phase.STOPPING)
+        return min((service.deadline for service in stopping), default=math.inf)
+
     def move_to(self, other: Lifecycles, names: Iterable[str]) -> None:
         """Hand these services over, in whichever phase they are."""
         for name in names:
@@ -252,6 +275,11 @@ class Lifecycles:
         else:
             service.stop_seqs.append(seq)
             self._stop(service, self._out.now + service.spec.stop_timeout, reason)
+
+    def stop_within(self, name: str, seconds: float, reason: str) -> None:
+        """Stop gracefully, within its `stop_timeout` but at most these seconds."""
+        service = self._services[name]
+        self._stop(service, self._out.now + min(seconds, service.spec.stop_timeout), reason)
 
     def interrupt(self, name: str, reason: str) -> None:
         """Stop a worker, and leave it only the time to return its tasks."""
@@ -455,6 +483,7 @@ class Lifecycles:
         service.phase = Phase.RUNNING
         service.deadline = math.inf
         if service.is_main_due:
+            service.has_been_ready = True
             self._out.log("service_ready", service=service.name)
         self._out.answer(service.start_seq)
         service.start_seq = None

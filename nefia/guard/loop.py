@@ -14,6 +14,7 @@ from contextlib import suppress
 from functools import partial
 from typing import assert_never
 
+from attrs import evolve
 from msgspec.structs import replace
 
 from nefia.base.commitment import SECRET_BYTES
@@ -58,6 +59,7 @@ from nefia.guard.ipc import (
     Fence,
     FencingSupport,
     Finish,
+    ForbidSaving,
     FromGuard,
     GuardHello,
     GuardMessageMalformed,
@@ -79,6 +81,7 @@ from nefia.guard.kinds.factory import (
     kind_of,
     plan_of,
     removal_of,
+    saves_in,
     with_abandoned,
 )
 from nefia.guard.kinds.systemd import processes_of
@@ -125,6 +128,7 @@ class GuardLoop:
         self._watchdog = watchdog
         self._support = support
         self._needs_nftables = False
+        self._configured: set[str] = set()
         self._kill_timer = KillTimer()
         self._machine = TenureMachine(boottime(), lambda: os.urandom(SECRET_BYTES))
         self._notifier = FenceNotifier(log)
@@ -305,6 +309,8 @@ class GuardLoop:
                 machine.fence(now, name)
             case Sync(seq, share, is_in_use):
                 machine.sync(now, seq, share, is_in_use=is_in_use)
+            case ForbidSaving(seq, names):
+                machine.forbid_saving(now, seq, names)
             case Ask(only):
                 plans = {name: plan for name, plan in machine.running.items() if only in ("", name)}
                 shown = {name: self._status(plan) for name, plan in plans.items()}
@@ -342,6 +348,7 @@ class GuardLoop:
     ) -> None:
         in_kernel = [kind_of(each).is_in_kernel for each in services]
         self._needs_nftables = any(in_kernel)
+        self._configured = {each.name for each in services}
         if not all(in_kernel):
             self._watchdog.start()  # Its fork would otherwise prolong a failover.
         if self._needs_nftables:
@@ -355,6 +362,8 @@ class GuardLoop:
         except OSError as error:
             self._send(Answered(message.seq, str(error)))
             return
+        if config.name in self._configured:  # A command that borrows its settings may not save.
+            plan = evolve(plan, saves_in=saves_in(config))
         spec = ServiceSpec(
             config.name,
             plan,

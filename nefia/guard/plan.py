@@ -152,6 +152,8 @@ class Plan:
     """The directories of the commands' data."""
     shares: tuple[Share, ...] = ()
     """The file systems to sync once the service has ended (`syncs`)."""
+    saves_in: tuple[str, ...] = ()
+    """The service's directories, if it may go on saving after its tenure (`state_machine`)."""
     may_unmount: bool = False
     """Its clean-up may unmount a later service's share, which fails during a sync."""
     is_confined: bool = False

@@ -22,10 +22,14 @@ A tenure that ends only because its lease ran out has **lapsed**. The running se
 lease in the kernel are then **kept**. They get a stage of their own, to which the same rules apply
 with a longer lease and a shorter stop budget (`extension_of`). Renewals prolong that stage, and
 start nothing. A new tenure of the same term takes its services back; any other end stops them.
+
+A service whose data is only on this node is not killed with its tenure, since no other node may
+start it. It gets its stop signal at once, and **saves** for up to `SAVING_SECONDS`. It then belongs
+to no stage, and only its own next start waits for it. The kill timer covers that time too.
 """
 
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 
 from attrs import define
 
@@ -38,12 +42,20 @@ from nefia.guard.ipc import (
     LeaseHeld,
     Over,
     Pledged,
+    Saving,
     Share,
     Unsynced,
 )
 from nefia.guard.lifecycle import Lifecycles, ServiceSpec
 from nefia.guard.plan import Plan
-from nefia.guard.stop_budget import FENCE_AT, FENCE_TAKES, KEPT_BUDGET, extension_of
+from nefia.guard.stop_budget import (
+    FENCE_AT,
+    FENCE_TAKES,
+    KEPT_BUDGET,
+    SAVING_KILL_SECONDS,
+    SAVING_SECONDS,
+    extension_of,
+)
 from nefia.guard.syncs import Syncs
 
 LEFTOVERS_SECONDS = 10.0
@@ -107,6 +119,13 @@ class TenureMachine:
         self._syncs = Syncs(self._out)
         self._services = Lifecycles(self._out, self._syncs)
         """The services of the tenure, or the leftovers that are being removed."""
+        self._saving = Lifecycles(self._out, self._syncs)
+        self._told_saving: dict[str, tuple[str, ...]] = {}
+        """What the daemon has last heard of those services."""
+        self._saving_due = math.inf
+        """The time of their next kill that the kill timer knows."""
+        self._may_not_save: set[str] = set()
+        """The services whose data has moved during the newest term."""
         self._tenure: _Stage | None = None
         self._kept: _Stage | None = None
         """It exists only after the tenure has ended, and may outlast it."""
@@ -143,7 +162,7 @@ class TenureMachine:
 
     @property
     def is_idle(self) -> bool:
-        return not (self._stages or self._services)
+        return not (self._stages or self._services or self._saving)
 
     @property
     def may_exit(self) -> bool:
@@ -153,6 +172,7 @@ class TenureMachine:
 
     def take(self) -> list[Effect]:
         """Return the effects since the last call."""
+        self._follow_saving()
         return self._out.take()
 
     @property
@@ -161,11 +181,12 @@ class TenureMachine:
 
     @property
     def _all_services(self) -> list[Lifecycles]:
-        return [self._services, self._kept.services] if self._kept else [self._services]
+        kept = [self._kept.services] if self._kept else []
+        return [self._services, *kept, self._saving]
 
     @property
     def _is_over(self) -> bool:
-        """True if nothing is left, except for kept services that go on."""
+        """True if nothing is left, except for kept services that go on, and saving ones."""
         return not (self._tenure or self._services or (self._kept and self._kept.has_ended))
 
     def _holder_of(self, name: str) -> Lifecycles:
@@ -184,6 +205,8 @@ class TenureMachine:
         self._last_seq = 0
         self.newest_term = -1  # Its data directory may belong to another cluster by now.
         self._proof.daemon_connected()
+        self._told_saving = {}
+        self._follow_saving()
         in_use = (share for plan in self.plans for share in plan.shares)
         if shares := tuple(dict.fromkeys([*self._syncs.unsynced, *in_use])):
             self._out.send(Unsynced(shares))
@@ -210,6 +233,8 @@ class TenureMachine:
         self._last_seq = seq
         refusal = self._why_not_begin(term, lease_end)
         if not refusal:
+            if term != self.newest_term:
+                self._may_not_save.clear()
             self.newest_term, self._has_lapsed = term, False
             self._tenure = _Stage(self._services, term, lease_end, stop_budget)
             if kept := self._kept:
@@ -248,7 +273,10 @@ class TenureMachine:
 
     def start(self, now: float, seq: int, spec: ServiceSpec) -> None:
         self._advance_time(now)
-        self._services.start(seq, spec)
+        if spec.name in self._saving.names:
+            self._out.answer(seq, f"the last run of {spec.name} is still saving its data")
+        else:
+            self._services.start(seq, spec)
 
     def finish(self, now: float, seq: int, name: str) -> None:
         self._advance_time(now)
@@ -264,8 +292,17 @@ class TenureMachine:
         self._holder_of(name).interrupt(name, reason)
 
     def fence(self, now: float, name: str) -> None:
+        """A saving service is spared: the daemon may only have seen that it no longer serves."""
         self._advance_time(now)
-        self._holder_of(name).fence(name)
+        if name not in self._saving.names:
+            self._holder_of(name).fence(name)
+
+    def forbid_saving(self, now: float, seq: int, names: Collection[str]) -> None:
+        self._advance_time(now)
+        self._may_not_save.update(names)
+        for name in names:
+            self._saving.fence(name)
+        self._out.answer(seq)
 
     def sync(self, now: float, seq: int, share: Share, *, is_in_use: bool = False) -> None:
         self._advance_time(now)
@@ -382,7 +419,26 @@ class TenureMachine:
         stage.services.renew()
 
     def _set_kill_timer(self) -> None:
-        self._out.add(SetKillTimer(min(each.kill_at for each in self._stages)))
+        self._saving_due = self._saving.stops_due
+        times = [self._saving_due + SAVING_KILL_SECONDS, *(each.kill_at for each in self._stages)]
+        self._out.add(SetKillTimer(min(times)))
+
+    def _let_save(self, stage: _Stage, reason: str) -> None:
+        """Take the services that may save out of a stage that ends, and tell them to stop."""
+        names = [it for it in stage.services.able_to_save() if it not in self._may_not_save]
+        stage.services.move_to(self._saving, names)
+        for name in names:
+            self._out.log("service_saves", service=name)
+            self._saving.stop_within(name, SAVING_SECONDS, reason)
+        self._follow_saving()
+
+    def _follow_saving(self) -> None:
+        """Bring the daemon and the kill timer up to date with the saving services."""
+        if self._saving.directories != self._told_saving:
+            self._told_saving = self._saving.directories
+            self._out.send(Saving(self._told_saving))
+        if self._saving.stops_due != self._saving_due:
+            self._set_kill_timer()
 
     def _lapse(self, reason: str) -> None:
         """End the tenure, but keep the services that the kernel silences in time."""
@@ -418,6 +474,7 @@ class TenureMachine:
         else:
             self._out.log("kept_services_end", term=stage.term, reason=reason)
         self._out.send(Ending(reason, self.leaving, tuple(kept)))
+        self._let_save(stage, reason)
         stage.services.stop_all(stage.fence_at, reason)
         self._out.census_soon()
 
@@ -483,7 +540,8 @@ class TenureMachine:
         if self._kept:
             self._out.send(Over(self._last_seq, tuple(self._kept.services.names)))
             return
-        plans, self._pending_removal = self._pending_removal, None
+        pending, self._pending_removal = self._pending_removal or {}, None
+        plans = {name: plan for name, plan in pending.items() if name not in self._saving.names}
         if plans:
             self._services.clean(plans, LEFTOVERS_SECONDS)
         else:

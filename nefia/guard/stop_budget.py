@@ -10,6 +10,10 @@ FENCE_TAKES = 0.25
 frozen guard has to take effect."""
 KEPT_BUDGET = 0.2
 """The stop budget of kept services, in seconds. It is the least that any process may have."""
+SAVING_SECONDS = 30.0
+"""The most that a service may take to save after its tenure, if no other node may start it."""
+SAVING_KILL_SECONDS = 1.0
+"""The time that the guard then has to kill it, before the guard is killed itself."""
 
 
 def extension_of(stop_budget: float) -> float:

@@ -1,6 +1,6 @@
 """The node's interface to the services, which the `services` package implements."""
 
-from collections.abc import AsyncIterator, Container
+from collections.abc import AsyncIterator, Collection, Container, Iterable
 from contextlib import asynccontextmanager
 from functools import cached_property
 
@@ -93,6 +93,13 @@ class LeaderServices:
     async def shares_on_own_disk(self) -> list[str]:
         """Return the accepted `shared_data` that is really on this machine's own disk."""
         return []
+
+    def saving_obstacle(self, name: str, directories: Iterable[str]) -> str:
+        """Return why a service must wait for one that still saves after its tenure, or ""."""
+        return ""
+
+    async def end_saving(self, names: Collection[str], *, forbids: bool) -> None:
+        """Wait until none of these services saves. `forbids` kills them, also after this tenure."""
 
     def running_seconds(self, name: str) -> float:
         """Return for how long the service has been running here without a break, or 0."""

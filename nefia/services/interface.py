@@ -22,6 +22,7 @@ from nefia.config.schema.service_base import ServiceBase
 from nefia.guard import CLUSTER_ID, NODE_ID, REASON, ROLE, TERM
 from nefia.guard.ipc import TailPart
 from nefia.node.outages.attendance import Attendance
+lazy from nefia.services.guard_client.saving import SavingServices
 lazy from nefia.services.shares.claims import ShareClaims
 
 BATCH_SECONDS = 1.0
@@ -290,6 +291,9 @@ class DataSource:
         await trio.sleep_forever()
         raise AssertionError
 
+    async def until_saved(self, name: str) -> None:
+        """Wait until a stopped service no longer saves on its holder, if that node answers."""
+
     def pinned_here(self) -> list[str]:
         """Return the services whose `data` this node holds."""
         return []
@@ -404,6 +408,7 @@ class Guard(Protocol):
         """The latest end of the lease that the guard has acknowledged, or -infinity."""
 
     shares: ShareClaims
+    saving: SavingServices
 
     no_nftables: str
     """The reason why the guard could give virtual IPs no lease in the kernel, or ""."""

@@ -32,7 +32,7 @@ docs/design/fencing.md explains why this is safe.
 
 import math
 from collections import Counter
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Sequence
 from contextlib import suppress
 from enum import Enum
 
@@ -604,7 +604,7 @@ class TenureManager(LeaderServices):
         left = [
             name
             for name, remains in self._guard.remains.items()
-            if remains is Remains.SERVICE and not self._keeps(name)
+            if remains is Remains.SERVICE and not (self._keeps(name) or self._saves(name))
         ]
         if left:
             _log.error("fencing_failed", services=left)
@@ -644,6 +644,9 @@ class TenureManager(LeaderServices):
 
     def _keeps(self, name: str) -> bool:
         return self._guard is not None and name in self._guard.kept
+
+    def _saves(self, name: str) -> bool:
+        return self._guard is not None and self._guard.saving.is_in_time(name)
 
     @property
     def _keeps_any(self) -> bool:
@@ -690,6 +693,11 @@ class TenureManager(LeaderServices):
         self._guard_added.set()
 
     async def settle(self, name: str) -> None:
+        await self._settle_here(name)
+        if name in self._node.member_health.placement.stopped:
+            await self._health.data.until_saved(name)
+
+    async def _settle_here(self, name: str) -> None:
         supervisor = self.supervisor
         config = supervisor.find(name).service.config
         started_by = self._clock.now() + config.start_timeout
@@ -704,6 +712,17 @@ class TenureManager(LeaderServices):
                 if each.state is ServiceState.WAITING and self._clock.now() > started_by:
                     return  # The rest of the time is for a stop or a start that is under way.
                 await sleep(self._clock, POLL_SECONDS)
+
+    def saving_obstacle(self, name: str, directories: Iterable[str]) -> str:
+        return self._guard.saving.obstacle(name, directories) if self._guard else ""
+
+    async def end_saving(self, names: Collection[str], *, forbids: bool) -> None:
+        if self._guard is None:
+            return
+        if forbids:
+            await self._guard.saving.forbid(names)
+        else:
+            await self._guard.saving.wait_for(names)
 
     def job_timeouts(self, name: str) -> int:
         return self._job_timeouts[name]
@@ -820,6 +839,7 @@ class TenureManager(LeaderServices):
         remains = self._guard.remains if self._guard else {}
         due = self._clock.now() - self._budget - seconds
         late = (name for name, since in self.supervisor.lingering if since <= due)
+        late = (name for name in late if not self._saves(name))
         return [name for name in dict.fromkeys(late) if remains.get(name) is Remains.SERVICE]
 
     # Reports to the cluster.

@@ -157,6 +157,16 @@ MUTANTS = (
         "if not (self._tenure or self._syncs.unsynced):",
     ),
     Mutant("the proof waits for the syncs", "state_machine", " or self._syncs.unsynced", ""),
+    Mutant("moved data is not saved", "state_machine", " if it not in self._may_not_save", ""),
+    Mutant("a move ends the saving", "state_machine", "self._saving.fence(name)", "pass"),
+    Mutant("a start waits for the saving", "state_machine", "spec.name in self._saving.names", "0"),
+    Mutant("only pinned data is saved", "lifecycle", "if service.plan.saves_in\n", "if True\n"),
+    Mutant(
+        "the kill timer covers the saving",
+        "state_machine",
+        "self._saving_due + SAVING_KILL_SECONDS",
+        "math.inf",
+    ),
     Mutant("no tenure's end kills a sync", "state_machine", " | self._syncs.runs", ""),
     Mutant(
         "a service's end begins a sync", "lifecycle", "self._syncs.begin(service.plan.shares)", "0"

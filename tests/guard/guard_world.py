@@ -33,7 +33,7 @@ from nefia.guard.plan import Do, Plan, Run
 from nefia.guard.state_machine import TenureMachine
 from nefia.guard.syncs import OUTPUT_NAME
 
-NAMES = ("app", "link", "hook")
+NAMES = ("app", "link", "hook", "db")
 STARTING = frozenset({"start", "main", "leftover", "link"})
 """The steps that require a lease."""
 CLEANING = frozenset({"after", "leftover"})
@@ -46,6 +46,8 @@ STOP_TIMEOUT = 1.0
 MAX_ROUNDS = 1000
 SHARE = Share("/mnt/nas", "/mnt/nas")
 """The service `app` writes to it."""
+SAVER = "db"
+"""Its data is on this node alone, so it may save for its `STOP_TIMEOUT` after the tenure."""
 
 
 class Violation(AssertionError):
@@ -60,6 +62,8 @@ class Process:
     number: int | None
     ignores_term: bool
     unkillable_until: float = 0.0
+    saves_until: float = -math.inf
+    """Finite once its tenure has ended, if it may save."""
 
 
 @define(eq=False)
@@ -126,6 +130,10 @@ class World:
         self.writers = 0
         """Counts the processes of `app` that have ended. Each has left writes in the cache."""
         self.synced_writers = 0
+        self.may_not_save = False
+        self.has_stopped_saver = False
+        self.saved = 0
+        """How often a tenure has begun beside a service that still saves."""
         self.daemon = Daemon()
         self.log: list[str] = []
         self.late = False
@@ -188,9 +196,11 @@ class World:
             case Terminate(run):
                 self.end(lambda p: p.run == run and not p.ignores_term)
             case Kill(run):
+                self.check_not_saving(lambda p: p.run == run)
                 self.end(lambda p: p.run == run and self.now >= p.unkillable_until)
             case KillAll(spared):
                 self.check_spared(spared)
+                self.check_not_saving(lambda p: p.run not in spared)
                 if not self.syncs.keys() <= spared:
                     raise Violation("a sync is killed with the services")
                 self.end(lambda p: p.run not in spared and self.now >= p.unkillable_until)
@@ -207,6 +217,8 @@ class World:
             case SendToDaemon(message):
                 self.hear(message)
             case LogEvent(event, details):
+                if event == "service_saves":
+                    self.note_saving(details["service"])
                 self.say(f"{event} {dict(details)}")
 
     def do(self, act: CallAction) -> None:
@@ -229,7 +241,12 @@ class World:
 
     @property
     def has_remains(self) -> bool:
-        return bool(self.processes or self.links or self.pending)
+        return bool(self.of_tenure or self.links or self.pending)
+
+    @property
+    def of_tenure(self) -> list[Process]:
+        """The processes, except for those that save after their tenure."""
+        return [process for process in self.processes if process.saves_until == -math.inf]
 
     def census(self, plans: Mapping[int, Plan]) -> Census:
         running = frozenset(process.run for process in self.processes if process.run)
@@ -249,6 +266,8 @@ class World:
                 self.syncs_end()
             return
         what, service = spawn.argv
+        if service == SAVER and any(p.service == SAVER and p.run for p in self.processes):
+            raise Violation("a service starts beside its last run")
         self.begins(what, service)
         self.check_environment(what, spawn.environment)
         process = Process(
@@ -308,6 +327,8 @@ class World:
             return Plan(
                 start=(Run(("start", name)),), after=(Run(("after", name)),), may_unmount=True
             )
+        if name == SAVER:
+            return Plan(main=("main", name), saves_in=("/var/lib/db",))
         return Plan(main=("main", name), shares=(SHARE,))
 
     def remove_link(self, name: str) -> None:
@@ -347,7 +368,7 @@ class World:
                 *(self.end_tenure, self.disconnect, self.fence, self.freeze_long, self.clean),
                 *(self.lapse_with_link, self.begin_again) * 3,
                 *(self.lapse, self.end_by_force, self.toggle_nftables, self.replace_daemon),
-                *(self.finish_start, self.ask_for_sync),
+                *(self.finish_start, self.ask_for_sync, self.forbid_saving),
             ]
         random.choice([*choices, self.calls_return, self.syncs_end])()
         self.settle()
@@ -422,12 +443,14 @@ class World:
         self.machine.tick(self.now)  # The answer is judged by what the guard has said before.
         self.settle()
         resumes = self.is_kept and term == daemon.newest_term
-        left = {*self.links, *(p.service for p in self.processes if p.what not in CLEANING)}
+        left = {*self.links, *(p.service for p in self.of_tenure if p.what not in CLEANING)}
         has_left = bool(left - {"link"} if resumes else left)
         self.has_new_pledge = False
 
         def accepted() -> None:
             self.resumed += resumes and bool(self.links)
+            self.saved += self.processes != self.of_tenure
+            self.may_not_save &= term == daemon.newest_term
             daemon.done_begins.append(term)
             daemon.newest_term, daemon.is_final, daemon.kept_until = term, False, -math.inf
             daemon.lease_end, daemon.ended_at, daemon.budget = lease_end, math.inf, budget
@@ -489,7 +512,7 @@ class World:
         doomed = [p for p in self.processes if p.what not in CLEANING and not p.unkillable_until]
         self.machine.end(self.now, self.order(), "superseded", force=True)
         self.settle()
-        if any(process in self.processes for process in doomed):
+        if any(process in self.of_tenure for process in doomed):
             raise Violation("a process outlives a forced end")
 
     def lapse_with_link(self) -> None:
@@ -517,6 +540,7 @@ class World:
 
     def stop(self) -> None:
         name = self.random.choice(NAMES)
+        self.has_stopped_saver |= name == SAVER
 
         def stopped(error: str) -> None:
             if not error and any(
@@ -537,6 +561,15 @@ class World:
                 raise Violation("a share counts as synced, and has writes in the cache")
 
         self.machine.sync(self.now, self.ask(answered), SHARE)
+
+    def forbid_saving(self) -> None:
+        self.machine.tick(self.now)
+        self.settle()
+        self.say("the data of db moves")
+        self.may_not_save = True
+        for process in self.processes:
+            process.saves_until = min(process.saves_until, self.now)
+        self.machine.forbid_saving(self.now, self.ask(lambda error: None), [SAVER])
 
     def finish_start(self) -> None:
         self.machine.finish(self.now, self.ask(lambda error: None), self.random.choice(NAMES))
@@ -562,7 +595,8 @@ class World:
         """Fork a child that ignores SIGTERM, and that may not be attributable to any service."""
         for process in self.processes[:1]:
             child = evolve(process, number=None, ignores_term=True)
-            child.run = self.random.choice([0, process.run])
+            is_of_saver = process.service == SAVER  # Such a service has a cgroup here.
+            child.run = process.run if is_of_saver else self.random.choice([0, process.run])
             self.processes.append(child)
 
     # Invariants.
@@ -619,6 +653,20 @@ class World:
         elif kept:  # The guard has noticed the lapse only now.
             daemon.kept_until = min(self.now, daemon.kept_lease_end + daemon.extension)
 
+    def note_saving(self, name: object) -> None:
+        if name != SAVER or self.may_not_save:
+            raise Violation(f"{name} saves although another node may start it")
+        for process in self.processes:
+            if process.service == SAVER:
+                process.saves_until = self.now + STOP_TIMEOUT
+
+    def check_not_saving(self, is_killed: Callable[[Process], bool]) -> None:
+        """A planned stop that was under way keeps its own, earlier deadline."""
+        has_just_begun = self.now + STOP_TIMEOUT / 2
+        for process in filter(is_killed, self.processes):
+            if process.saves_until > has_just_begun and not self.has_stopped_saver:
+                raise Violation("a service is killed while it may save")
+
     def check_environment(self, what: str, environment: Mapping[str, str]) -> None:
         if not all(isinstance(value, str) and value for value in environment.values()):
             raise Violation(f"{what} gets the environment {environment}")
@@ -644,7 +692,7 @@ class World:
         if kept and self.daemon.is_final:
             raise Violation("it is said to be over while a link is still kept")
         # Nothing tells a kept link's unattributed processes from others.
-        left = {*self.links, *(p.service for p in self.processes if p.run or not kept)}
+        left = {*self.links, *(p.service for p in self.of_tenure if p.run or not kept)}
         if left.difference(kept) or (self.pending and not kept):
             raise Violation("it is said to be over while something is left")
 
@@ -659,11 +707,21 @@ class World:
             raise Violation("a service would outlive its tenure if the guard froze now")
         if not self.late and self.now >= self.kill_at:
             raise Violation("the kernel kills a guard that has kept all its deadlines")
+        for process in {*self.processes}.difference(self.of_tenure):
+            due = max(process.saves_until, process.unkillable_until) + 0.2
+            if self.now > due and not self.late:
+                raise Violation("a service saves for too long")
+            if (
+                self.now < process.saves_until
+                and self.kill_at == math.inf
+                and not self.has_stopped_saver
+            ):
+                raise Violation("a service would save for ever if the guard froze now")
         ended_at = min(daemon.ended_at, daemon.lease_end)
         if self.late or self.now < ended_at + daemon.budget / 2 + GRACE_SECONDS:
             return
         link_may_stay = self.now < daemon.kept_until + KEPT_BUDGET / 2 + GRACE_SECONDS
-        for process in self.processes:
+        for process in self.of_tenure:
             may_stay = process.what in CLEANING or self.now < process.unkillable_until + 0.2
             may_stay |= process.service == "link" and link_may_stay
             if not may_stay:

@@ -26,6 +26,7 @@ def test_nothing_is_violated() -> None:
     worlds = [simulate(seed, STEPS) for seed in range(SEEDS)]
     assert sum(len(world.daemon.done_begins) for world in worlds) > SEEDS
     assert sum(world.proven for world in worlds) > SEEDS
+    assert sum(world.saved for world in worlds) > SEEDS / 20
     assert sum(world.resumed for world in worlds) > SEEDS / 10
 
 

@@ -1,4 +1,4 @@
-"""The configurations of `tenure.pml`, each small enough for an exhaustive search."""
+"""The configurations of `tenure.pml` and `data.pml`, each small enough for an exhaustive search."""
 
 import re
 from pathlib import Path
@@ -19,11 +19,12 @@ def names_given_to(macro: str) -> list[str]:
 class Configuration:
     """The head of `tenure.pml` explains the features and numbers."""
 
-    features: tuple[str, ...]
+    model: str = "tenure.pml"
+    features: tuple[str, ...] = ()
     nodes: int = 3
     leaders: int = 3
-    short: int
-    long: int
+    short: int = 1
+    long: int = 1
     goals: tuple[str, ...] = ("successor_serves",)
     """States that must be reachable. A model in which nobody serves would be safe too."""
     rules: tuple[str, ...]
@@ -44,7 +45,7 @@ class Configuration:
             "REPLAY": int(replay),
         }
         defines = "".join(f"#define {name} {value}\n" for name, value in values.items())
-        return f'{defines}#include "tenure.pml"\n'
+        return f'{defines}#include "{self.model}"\n'
 
 
 CONFIGURATIONS = {
@@ -109,5 +110,16 @@ CONFIGURATIONS = {
         long=2,
         goals=("successor_serves", "successor_serves_among_four"),
         rules=("wait_is_passed_on", "wait_is_announced", "wait_is_stored"),
+    ),
+    "data": Configuration(
+        model="data.pml",
+        goals=("successor_serves", "tenure_begins_beside_saving"),
+        rules=(
+            "only_the_holder_starts",
+            "a_comparison_awaits_the_saving",
+            "a_loss_forbids_saving",
+            "a_loss_ends_the_saving",
+            "a_new_tenure_voids_the_request",
+        ),
     ),
 }

@@ -20,6 +20,7 @@ from nefia.raft.priority import DEFAULT_PRIORITY
 from nefia.services.checks.eligibility import EligibilityCheck
 from nefia.services.checks.health import Health
 from nefia.services.embedded import EmbeddedConfig
+from nefia.services.guard_client.saving import SavingServices
 from nefia.services.interface import Service, Tenure
 from nefia.services.links import Links
 from nefia.services.shares.claims import ShareClaims
@@ -279,7 +280,9 @@ class StubGuard:
         """A daemon that was killed sends it nothing more."""
         self.why_missing = "the guard has ended"
         self.remains = {}
+        self.asked: list[object] = []
         self.shares = ShareClaims(self, clock)
+        self.saving = SavingServices(clock, self._agree, self.available)
         self.refuses_next = False
         self.is_deaf = False
         """True if renewals do not reach the guard."""
@@ -385,6 +388,10 @@ class StubGuard:
         self._back.set()
 
     # The daemon's interface.
+
+    async def _agree(self, make: Callable[[int], object]) -> str:
+        self.asked.append(make(0))
+        return ""
 
     def set_fence_peers(self, addresses: Sequence[tuple[str, int]]) -> None:
         pass

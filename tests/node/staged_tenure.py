@@ -15,6 +15,7 @@ from nefia.config.schema.services import CommandConfig, WireguardConfig
 from nefia.node.fence_proofs import FenceProofs
 from nefia.raft.effects import Role
 from nefia.services.embedded import EmbeddedConfig
+from nefia.services.guard_client.saving import SavingServices
 from nefia.services.shares.claims import ShareClaims
 from nefia.services.tenure import TenureManager
 from tests.node.staged import StagedNode
@@ -85,6 +86,7 @@ class StagedGuard:
         self.kept = self.keepable = frozenset()
         self.remains = {}
         self.shares = ShareClaims(self, TrioNodeClock())
+        self.saving = SavingServices(TrioNodeClock(), ask=None, available=None)
         self.why_missing = self.refusal = ""
         self.begin_seconds = 0.0
         self.busy_until = 0.0

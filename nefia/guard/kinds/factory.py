@@ -44,6 +44,8 @@ class GuardKind:
     """Makes a plan that only removes what an earlier guard has left. Raises OSError."""
     commands_get_env: bool = True
     """False if the plan hands `env` to the service itself."""
+    may_save: bool = False
+    """True if a stop signal or `systemctl stop` makes it save what it has in memory."""
     is_in_kernel: bool = False
     """True if it has no process, so that it needs nftables instead of the watchdog."""
 
@@ -52,7 +54,9 @@ def kind_of(config: ServiceConfig) -> GuardKind:
     """Return the declaration of a service's kind."""
     match config:
         case CommandConfig():
-            return GuardKind(plan=lambda start: _command_plan(config, start))
+            return GuardKind(
+                plan=lambda start: _command_plan(config, start), may_save=bool(config.run)
+            )
         case HookConfig():
             hook = Plan(
                 start=_runs(config.on_promote),
@@ -82,6 +86,7 @@ def kind_of(config: ServiceConfig) -> GuardKind:
                 ),
                 removal=lambda: systemd.removal_of(config.unit),
                 commands_get_env=False,
+                may_save=True,
             )
         case ComposeConfig():
             return GuardKind(
@@ -134,6 +139,17 @@ def _told_to_worker(config: ServiceConfig) -> dict[str, str]:
 def plan_of(config: ServiceConfig, start: Start) -> Plan:
     """Return the plan that runs a service. Raises OSError."""
     return evolve(_with_env(kind_of(config).plan(start), config), shares=start.shares)
+
+
+def saves_in(config: ServiceConfig) -> tuple[str, ...]:
+    """Return a service's directories if it may save after its tenure, and otherwise none.
+
+    It may if only this node can start it. A worker may not, since another node gets its tasks.
+    """
+    is_pinned = config.declared.data and not config.declared.shared_data
+    if is_pinned and kind_of(config).may_save and not config.is_worker:
+        return config.declared.places
+    return ()
 
 
 def removal_of(config: ServiceConfig) -> Plan:

@@ -8,7 +8,8 @@ the data of `shop` from node-1:
 3. node-2 has the same digest, and asks the leader to record the new token.
 4. The leader does so only if the basis still holds. So `shop` has not run since step 2.
 
-A service that is to use another directory than before needs such a copy too.
+A service that is to use another directory than before needs such a copy too. A service may save
+for a while after its lease (`saving`), so step 2 waits for that, and step 4 forbids it first.
 """
 
 import shlex
@@ -160,14 +161,22 @@ class Acceptance:
         if not holder:
             await self._require_no_other_data(first, token, layout)
         user = caller_user()
-        record = Record(tuple(places), token, basis, accepts_loss, user, layout, local, left)
+        await self._submit(
+            Record(tuple(places), token, basis, accepts_loss, user, layout, local, left)
+        )
+        return sorted(left_paths)
+
+    async def _submit(self, record: Record) -> None:
+        node = self._node
+        gives_up_own = node.node_id in self._old_holders(record, node.node_id)
+        if gives_up_own and not record.accepts_loss:  # The leader would kill what still saves.
+            await self._keeper.saving.wait(node.node_id, record.basis.services)
         if node.leads:
             await self._record(node.node_id, record)
         elif node.leader_id:
             await node.calls.ask(node.leader_id, RECORD, record, ASK_SECONDS)
         else:
             raise NoLeader("this node knows no leader", hint="see nefia why")
-        return sorted(left_paths)
 
     def _require_right_node(self, holder: str) -> None:
         node = self._node
@@ -323,6 +332,7 @@ class Acceptance:
         node = self._node
         path = compare.path
         await node.replica.until(lambda: self._holds(compare.basis), CATCH_UP_SECONDS)
+        await self._keeper.saving.wait(node.node_id, compare.basis.services)
         declared = await self._keeper.declared()
         self._require_basis(compare.basis)
         users = {name for name, its in declared.items() if any(it.path == path for it in its)}
@@ -362,9 +372,19 @@ class Acceptance:
         for each in commands:
             each.check()
 
+        term = self._node.term
+        commitment = self._node.machine.service_lease.commitment
+        old_holders = self._old_holders(record, peer)
+        for holder in old_holders:
+            await self._forbid_saving(holder, record)
+
         def require_unchanged() -> None:
             self._require_basis(record.basis)
             lease = self._node.machine.service_lease
+            # A guard forgets in its next term what it was forbidden, and a new guard never knew.
+            has_restarted = self._node.node_id in old_holders and lease.commitment != commitment
+            if old_holders and (self._node.term != term or has_restarted):
+                raise Conflict("the services have started anew meanwhile", hint="try again")
             if left_behind(lease, record.layout, record.local) != record.left:
                 raise Conflict("a service has started on other data meanwhile", hint="try again")
 
@@ -379,6 +399,22 @@ class Acceptance:
         for place in record.places:
             await self._node.history.record(DataAccepted(place.path, record.accepts_loss), peer)
         return Recorded()
+
+    def _old_holders(self, record: Record, new: str) -> set[str]:
+        """Return the nodes that will no longer be alone in starting the services of their data."""
+        holders = {path: "" for each in record.left.values() for path in each}
+        holders |= {each.path: "" if each.is_shared else new for each in record.places}
+        records = ((self._keeper.record_of(path), holder) for path, holder in holders.items())
+        return {old.holder for old, holder in records if old and old.holder not in ("", holder)}
+
+    async def _forbid_saving(self, holder: str, record: Record) -> None:
+        """A holder that does not answer is the one overlap that --accept-loss allows."""
+        try:
+            await self._keeper.saving.forbid(holder, record.basis.services)
+        except NefiaError as error:
+            if not record.accepts_loss:
+                why = f"{holder} cannot confirm that it no longer saves: {error.message}"
+                raise _loss(why, "try again once that has passed") from None
 
 
 def _loss(why: str, cure: str = "") -> Conflict:

@@ -33,6 +33,7 @@ from nefia.node.placement.member_health import DATA
 from nefia.services.checks.eligibility import Condition
 from nefia.services.data.disk import Disk
 from nefia.services.data.local_watch import LocalWatch
+from nefia.services.data.saving import HolderSaving
 from nefia.services.data.watch import DataWatch
 from nefia.services.interface import DataSource
 from nefia.state.cluster.data import (
@@ -62,6 +63,7 @@ class DataKeeper(DataSource):
         self._node = node
         self._clock = clock
         self.disk = disk
+        self.saving = HolderSaving(node, clock)
         self._services: dict[str, ServiceConfig] = {}
         """The services of the kinds that can have `data` or `shared_data`."""
         self._places: dict[str, list[Place]] = {}
@@ -129,6 +131,9 @@ class DataKeeper(DataSource):
         return await watch.first_look()
 
     def obstacle(self, name: str) -> str:
+        directories = self._services[name].declared.places if name in self._services else ()
+        if saving := self._node.services.saving_obstacle(name, directories):
+            return saving
         if isinstance(self._refusals.get(name), DataLeft) and not self._left(name):
             del self._refusals[name]
         return str(self._refusals.get(name, ""))
@@ -211,6 +216,10 @@ class DataKeeper(DataSource):
             await sleep(self._clock, CHECK_SECONDS)
         await sleep(self._clock, SWITCHOVER_SECONDS)
         return f"its data is now on {holder}"
+
+    async def until_saved(self, name: str) -> None:
+        for holder in self._holders(name):
+            await self.saving.wait_if_it_answers(holder, [name])
 
     def has_data(self, name: str) -> bool:
         """A service without the keys may have had them, also under another name."""

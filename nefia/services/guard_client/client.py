@@ -59,6 +59,7 @@ from nefia.guard.ipc import (
     Pledged,
     Recipients,
     Renew,
+    Saving,
     Section,
     Statuses,
     TailPart,
@@ -75,6 +76,7 @@ from nefia.services.guard_client.connection import (
     start_guard,
 )
 from nefia.services.guard_client.fallback_fencing import fence_without_guard, may_be_stuck
+from nefia.services.guard_client.saving import SavingServices
 from nefia.services.guard_client.state import GuardState, Phase
 from nefia.services.guarded.console_command import GuardedConsole
 from nefia.services.guarded.external_service import ExternalService
@@ -155,6 +157,7 @@ class GuardClient:
         """The services that the guard was asked to run and that may not be gone, by name."""
         self.promotions = Promotions(state_dir, clock)
         self.failed_stops = FailedStops(state_dir, clock)
+        self.saving = SavingServices(clock, self.ask, self.available)
         self._own_paths = (state_dir, *own_paths)
         self._share_looks = trio.CapacityLimiter(MAX_SHARE_LOOKS)
         self.shares = ShareClaims(self, clock, self._shares_of, FenceClient(state_dir, clock))
@@ -380,6 +383,7 @@ class GuardClient:
             self._connection = connection
             self._pid = connection.pid
             self._state.connected()
+            self.saving.update({})  # This guard says so itself if any service still saves.
             connection.send(Recipients(list(self._fence_peers)))
             self._configure(connection)
             async with trio.open_nursery() as nursery:
@@ -508,6 +512,8 @@ class GuardClient:
             case Fenced():
                 self._is_fenced = True
                 self._expect_message_by(math.inf)
+            case Saving(services):
+                self._handle_saving(services)
             case Unsynced(shares):
                 self.shares.inherit(shares)
             case Statuses():
@@ -530,7 +536,8 @@ class GuardClient:
             self.on_lease(lease_end)
 
     def _handle_over(self, seq: int, kept: Collection[str]) -> None:
-        """Note that the guard has read request `seq`, and runs nothing but the `kept` services."""
+        """Note that the guard has read request `seq`, and runs only `kept` and saving services."""
+        kept = {*kept, *self.saving.names}
         self.promotions.guard_is_idle(has_demoted_orphans=seq == self._state.awaited_seq)
         if self._state.is_awaited(seq):
             self.started = {name: each for name, each in self.started.items() if name in kept}
@@ -539,6 +546,14 @@ class GuardClient:
                 self.forget(name)
             self.shares.all_ended(but=kept)
             self._state.over()
+
+    def _handle_saving(self, services: Mapping[str, Collection[str]]) -> None:
+        for ended in {*self.saving.names} - services.keys():
+            self.started.pop(ended, None)
+            self.services.pop(ended, None)
+        self.saving.update(services)
+        self.remains |= dict.fromkeys(services, Remains.SERVICE)
+        self.on_remains()
 
     def _handle_stop_error(self, name: str, error: str) -> None:
         if error and (service := self.services.get(name)):
