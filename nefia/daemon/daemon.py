@@ -378,10 +378,13 @@ class Daemon:
     async def _keep_guard(self, task_status: trio.TaskStatus[GuardClient]) -> None:
         from nefia.guard import NODE_ID
         from nefia.services.guard_client.client import open_guard
+        from nefia.services.shares.locate import own_paths
 
         config = self._config
         names = {NODE_ID: self._config.node_id}
-        async with open_guard(config.services, config.state_dir, self._clock, names) as guard:
+        async with open_guard(
+            config.services, config.state_dir, self._clock, names, own_paths(config)
+        ) as guard:
             task_status.started(guard)
             await trio.sleep_forever()
 

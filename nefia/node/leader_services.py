@@ -94,6 +94,10 @@ class LeaderServices:
         """Return the accepted `shared_data` that is really on this machine's own disk."""
         return []
 
+    def why_shares_are_blocked(self) -> str:
+        """Return why this node's gate to NFS would stay shut even if it led, or ""."""
+        return ""
+
     def saving_obstacle(self, name: str, directories: Iterable[str]) -> str:
         """Return why a service must wait for one that still saves after its tenure, or ""."""
         return ""

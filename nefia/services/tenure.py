@@ -477,6 +477,9 @@ class TenureManager(LeaderServices):
         if self._guard is not None and self._node.cluster_id:
             self._guard.shares.seen(self._view())
 
+    def why_shares_are_blocked(self) -> str:
+        return self._guard.shares.why_blocked() if self._guard else ""
+
     def _view(self) -> View:
         term = self._replica.raft.term
         tenure_term = self._replica.applier.machine.service_lease.term

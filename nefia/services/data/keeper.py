@@ -315,6 +315,9 @@ class DataKeeper(DataSource):
 
         A standby cannot see what an earlier service mounts. There, only a refused start counts.
         """
+        has_share = name in self._services and self._services[name].declared.shared_data
+        if has_share and (reason := self._node.services.why_shares_are_blocked()):
+            return reason
         fault = await self._fault(name, afresh=name in self._refusals)
         if fault != self._refusals.get(name):
             self._refusals.pop(name, None)

@@ -212,7 +212,7 @@ class ShareClaims:
         failures = {it.failure.path: it.failure for it in self._claims if it.failure}
         return [*risks.values(), *failures.values()]
 
-    async def why_ineligible(self) -> str:
+    def why_blocked(self) -> str:
         """Return why no service could use its share on this node, or ""."""
         if self._fence is not None and self._fence.is_silent:
             return "its share fence does not answer, so its gate to NFS is shut"
