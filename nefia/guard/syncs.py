@@ -28,7 +28,7 @@ MEASURE_SECONDS = 1.0
 STALLED = f"it has made no progress for {STALL_SECONDS:g} s"
 OUTPUT_NAME = "shares:sync"
 """The name under which the commands' output is logged. No service can have it."""
-_SCRIPT = 'sync -f "$0" && exec stat -f "$0" > /dev/null'
+_SCRIPT = 'sync "$@" && exec stat -f "$0" > /dev/null'
 """A killed process may have left a request, such as a rename, in a socket's queue. No sync waits
 for that. `stat -f` always asks the server, and so queues behind it."""
 
@@ -150,13 +150,13 @@ class Syncs:
         run = next(self._out.numbers)
         now = self._out.now
         sync = self._syncs[share] = _Sync(run, progressed_at=now, measure_at=now + MEASURE_SECONDS)
-        argv = ("sh", "-c", _SCRIPT, share.directory) if share.directory else ("sync",)
+        which = ("-f", share.directory) if share.directory else ()
         self._out.add(
             Spawn(
                 run=run,
                 number=run,
                 service=OUTPUT_NAME,
-                argv=argv,
+                argv=("sh", "-c", _SCRIPT, share.mount_point, *which),
                 environment={},
                 not_after=math.inf,
             )

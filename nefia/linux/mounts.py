@@ -71,11 +71,6 @@ def mount_behind(fd: int) -> Mount:
     raise OSError("its file system is no longer mounted")
 
 
-def sync_file_system(fd: int) -> None:
-    """Write out the cache of an open file's file system. No signal ends that. Raises OSError."""
-    checked(_libc.syncfs(fd))
-
-
 def force_unmount(root: int) -> None:
     """Fail the pending requests of the mount whose root is open. Raises OSError, usually EBUSY."""
     checked(_libc.umount2(b"/proc/self/fd/%d" % root, _FORCE))

@@ -9,7 +9,9 @@ import pytest
 
 from nefia.base.errors import Conflict, OutcomeUnknown
 from nefia.config.data_places import Place
+from nefia.guard.ipc import Share
 from nefia.services.data import directories
+from nefia.services.shares.locate import Found
 from tests.cli.answers import STATUS
 from tests.cli.fake_daemon import FakeDaemon, run
 
@@ -18,7 +20,14 @@ class Machine(FakeDaemon):
     """node-1, with the data `rows` and the share `uploads`."""
 
     def __init__(self, directory):
-        super().__init__(directory, status=STATUS, data_list=self._list, data_accept=self._accept)
+        silent = {"id": "node-2", "address": "", "state": "Unreachable", "reachable": False}
+        super().__init__(
+            directory,
+            status=STATUS,
+            members={"members": [{**silent, "local": False, "voter": True}]},
+            data_list=self._list,
+            data_accept=self._accept,
+        )
         self.rows = Place(str(directory / "rows"), is_shared=False)
         self.uploads = Place(str(directory / "uploads"), is_shared=True)
         self.file = directory / "nefia.yaml"
@@ -221,3 +230,23 @@ def test_a_directory_that_is_not_there_may_be_the_wrong_one(machine):
     assert "not_found" in refusal
     assert machine.rows.path in refusal
     assert "nefia.yaml" in refusal
+
+
+def test_a_new_share_that_cannot_be_fenced_needs_a_yes(machine, monkeypatch):
+    cifs = Found(Share("/mnt/nas", "/mnt/nas"), why_exposed="it is CIFS")
+    monkeypatch.setattr("nefia.services.shares.advice.share_at", lambda path, own: cifs)
+    refused = machine.accept()
+    assert "/mnt/nas can overwrite" in refused.stderr
+    assert "--yes" in refused.stderr
+    assert machine.records == {}
+    assert os.listdir(machine.uploads.path) == []
+
+    assert machine.accept("--yes").exit_code == 0
+    assert machine.accept().exit_code == 0
+
+
+def test_a_script_is_told_that_a_silent_holder_may_still_save(machine):
+    machine.records[machine.rows.path] = {"holder": "node-2", "token": "0" * 32}
+    result = machine.accept("--accept-loss")
+    assert result.exit_code == 0, result.stderr
+    assert "node-2 does not answer" in result.stderr

@@ -16,7 +16,12 @@ pytestmark = [pytest.mark.netns, needs(*TOOLS, "systemctl", "systemd-run", "dbus
 SERVER = """#!/bin/sh
 # Like Redis, it saves at its stop signal. That takes until the test lets it end.
 cd {data}
-trap 'echo saving >> diary; until [ -e {may_end} ]; do sleep 0.1; done; echo saved >> diary; exit' TERM
+save() {{
+    echo saving >> diary
+    until [ -e {may_end} ]; do sleep 0.1; done
+    echo saved >> diary
+}}
+trap 'save; exit' TERM
 echo started >> diary
 while :; do sleep 0.1; done
 """

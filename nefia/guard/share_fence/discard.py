@@ -20,7 +20,7 @@ from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
-from nefia.base import procfs
+from nefia.base import linux, procfs
 from nefia.guard.ipc import Share
 from nefia.guard.share_fence.gate import Server, server_of
 from nefia.linux import mounts, tcp_sockets
@@ -101,7 +101,7 @@ class OpenShare:
             if self._directory is None:
                 os.sync()
             else:
-                mounts.sync_file_system(self._directory)
+                linux.syncfs(self._directory)
 
     def dying(self) -> set[tuple[int, int]]:
         return _dying() - self._dying_before

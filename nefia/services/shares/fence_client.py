@@ -149,6 +149,7 @@ class FenceClient:
         """Keep a fence while one is needed, until cancelled. Then have it leave no gate."""
         while True:
             if not await trio.to_thread.run_sync(self._look_for_leftovers, abandon_on_cancel=True):
+                self._status = Status()
                 await self._is_wanted.wait()
             try:
                 connection = await self._connect()
