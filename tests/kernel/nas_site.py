@@ -5,6 +5,7 @@ The server is on the clients' network, and Raft has a backbone, so that each lin
 
 import shutil
 import time
+import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -36,10 +37,10 @@ class NasMachine(UnitMachine):
         return units
 
     def switch_off(self) -> None:
-        """The kernel is the test's too, so the machine's dirty pages have to go somewhere."""
+        """The kernel is the test's too, so the share is unmounted while there is a cable."""
         if self.is_on:
             nfs.let_go(self.host)
-            self.host.run("timeout", "60", "sync", "-f", NAS, check=False)
+            self.host.run("umount", NAS, check=False)
         super().switch_off()
 
     def has_gate(self) -> bool:
@@ -55,6 +56,7 @@ def nas_site(directory: Path, count: int = 3) -> Iterator[tuple[Site, nfs.NfsSer
         try:
             yield site, server
         except BaseException:
+            traceback.print_exc()  # The end of the site may hang, and its error would hide this.
             for machine in site.machines:
                 print(f"--- {machine}\n{machine.log_text[-12000:]}")
             raise

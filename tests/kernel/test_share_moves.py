@@ -7,27 +7,14 @@ import pytest
 
 from tests.kernel.nas_site import FAULTS, NAS, await_return, isolation, nas_site
 from tests.kernel.unit_machine import needs_guest
-from tests.lab import faults
+from tests.lab import faults, scribbler
 from tests.lab.services import command, virtual_ip
 from tests.waiting import at_leisure
 
 pytestmark = [needs_guest, pytest.mark.realtime]
 
-WRITER = f"""
-import mmap, os, time
-fd = os.open("{NAS}/app/page", os.O_RDWR)
-with open("{NAS}/app/found", "wb") as found:
-    found.write(os.read(fd, 8))
-os.pwrite(fd, os.environ["NEFIA_NODE_ID"].encode().ljust(4096), 0)
-os.fsync(fd)
-page = mmap.mmap(fd, 4096, trackfd=False)
-os.close(fd)  # From now on, not even an exit writes the page.
-while True:
-    time.sleep(0.2)
-    if os.path.exists("/run/scribble"):
-        page[:8] = b"scribble"
-"""
-APP = command("app", sys.executable, "-I", "-S", "-c", WRITER, shared_data=[f"{NAS}/app"])
+DATA = f"{NAS}/app"
+APP = command("app", sys.executable, "-I", "-S", scribbler.__file__, DATA, shared_data=[DATA])
 VOLUME = {"name": "nas", "kind": "systemd", "unit": "nas.service", "accept_local_data": []}
 VOLUME_UNIT = f"""[Service]
 Type=oneshot
@@ -83,7 +70,7 @@ def test_an_old_leader_never_writes(workdir):
 
             assert scene.page() == new.node_id, name
             assert (scene.found() == "scribble") is (name == "switchover"), name
-            at_leisure(lambda: not old.status()["faults"], "it has no fault")  # noqa: B023
+            at_leisure(lambda: not old.status().get("faults"), "it has no fault")  # noqa: B023
             old = new
 
 

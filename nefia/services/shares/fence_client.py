@@ -38,7 +38,7 @@ from nefia.guard.share_fence.protocol import (
 )
 
 START_SECONDS = 8.0
-"""A fence that does not listen by then counts as impossible, so that the service still starts."""
+"""If a fence does not listen by then, another is started. A slow machine gets its gate too."""
 CONNECT_SECONDS = 0.02
 RESTART_SECONDS = 1.0
 """The pause after a fence that could not be started, if it has to take over another's gate."""
@@ -70,7 +70,7 @@ class FenceClient:
         """The last message of each kind, which a new fence has to get first."""
         self._seqs = count(1)
         self._answers: dict[int, Answer | None] = {}
-        self._start_error = ""
+        self._start_error: OSError | None = None
         self._is_wanted = trio.Event()
         self._changed = trio.Event()
 
@@ -110,9 +110,11 @@ class FenceClient:
         try:
             with self._clock.deadline_scope(self._clock.now() + ANSWER_SECONDS):
                 if self._socket is None and (error := await self._await_fence()):
-                    if self._status.held:  # A gate exists, so the service cannot do without.
-                        return Answer(seq, error)
-                    return Answer(seq, unfit=error)
+                    reason = f"its fence cannot be started: {error}"
+                    # Beside an earlier fence's gate, a service cannot do without.
+                    if self._status.held or isinstance(error, TimeoutError):
+                        return Answer(seq, reason)
+                    return Answer(seq, unfit=reason)
                 self._send(make(seq))
                 while (answer := self._answers[seq]) is None and self._socket is not None:
                     await self._changed.wait()
@@ -121,9 +123,9 @@ class FenceClient:
         finally:
             del self._answers[seq]
 
-    async def _await_fence(self) -> str:
-        """Return why there is no fence, or ""."""
-        self._start_error = ""
+    async def _await_fence(self) -> OSError | None:
+        """Return why there is no fence, or None."""
+        self._start_error = None
         self._is_wanted.set()
         while self._socket is None and not self._start_error:
             await self._changed.wait()
@@ -154,9 +156,9 @@ class FenceClient:
             try:
                 connection = await self._connect()
             except OSError as error:
-                if self._start_error != (reason := f"its fence cannot be started: {error}"):
+                if str(self._start_error) != str(error):
                     _log.warning("share_fence_missing", reason=str(error))
-                self._start_error = reason
+                self._start_error = error
                 self._is_wanted = trio.Event()
                 self._notify()
                 await sleep(self._clock, RESTART_SECONDS)
