@@ -11,6 +11,7 @@ from nefia.base.linux import checked
 
 NFS_TYPES = ("nfs", "nfs4")
 
+_OF_SYSTEM = ("/", "/var")
 _ESCAPE = re.compile(r"\\([0-7]{3})")
 _BYTES_THE_SERVER_HAS_WRITTEN = 5
 """Its place among the numbers after `bytes:` in an NFS mount's statistics."""
@@ -69,6 +70,11 @@ def mount_behind(fd: int) -> Mount:
         if mount.number == number:
             return mount
     raise OSError("its file system is no longer mounted")
+
+
+def is_on_own_disk(path: str) -> bool:
+    """Return whether a directory is in a file system that the machine needs for itself."""
+    return os.stat(path).st_dev in {os.stat(each).st_dev for each in _OF_SYSTEM}
 
 
 def force_unmount(root: int) -> None:

@@ -22,7 +22,7 @@ from nefia.config.schema.service_base import ServiceBase
 from nefia.guard import CLUSTER_ID, NODE_ID, REASON, ROLE, TERM
 from nefia.guard.ipc import TailPart
 from nefia.node.outages.attendance import Attendance
-lazy from nefia.services.guard_client.saving import SavingServices
+lazy from nefia.services.saving import SavingServices
 lazy from nefia.services.shares.claims import ShareClaims
 
 BATCH_SECONDS = 1.0

@@ -20,9 +20,9 @@ from nefia.raft.priority import DEFAULT_PRIORITY
 from nefia.services.checks.eligibility import EligibilityCheck
 from nefia.services.checks.health import Health
 from nefia.services.embedded import EmbeddedConfig
-from nefia.services.guard_client.saving import SavingServices
 from nefia.services.interface import Service, Tenure
 from nefia.services.links import Links
+from nefia.services.saving import SavingServices
 from nefia.services.shares.claims import ShareClaims
 from nefia.services.tenure import TenureManager
 from tests.node.cluster import Cluster, Process

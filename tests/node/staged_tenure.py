@@ -15,7 +15,7 @@ from nefia.config.schema.services import CommandConfig, WireguardConfig
 from nefia.node.fence_proofs import FenceProofs
 from nefia.raft.effects import Role
 from nefia.services.embedded import EmbeddedConfig
-from nefia.services.guard_client.saving import SavingServices
+from nefia.services.saving import SavingServices
 from nefia.services.shares.claims import ShareClaims
 from nefia.services.tenure import TenureManager
 from tests.node.staged import StagedNode

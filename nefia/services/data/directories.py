@@ -30,7 +30,6 @@ _TOKEN_TEXT = b"nefia starts a service on this share only while it finds this fi
 _TOKEN_MODIFIED_AT = calendar.timegm((2100, 1, 1, 0, 0, 0))
 _TOKEN_READ_AT = _TOKEN_MODIFIED_AT + 24 * 3600
 """Under `relatime`, a backup's read leaves this time alone only if it is the later one."""
-_OF_SYSTEM = ("/", "/var")
 _BLOCK_BYTES = 1024 * 1024
 _IN_DELETE_SELF = 0x400
 """inotify(7). A watch needs some event, and nobody reads them."""
@@ -143,11 +142,6 @@ def has_mark(place: Place, token: str) -> bool:
         if error.errno in (errno.ENOENT, errno.ENOTDIR, errno.ENODATA, errno.ENOTSUP):
             return False
         raise
-
-
-def is_on_own_disk(path: str) -> bool:
-    """Return whether a directory is in a file system that the machine needs for itself."""
-    return os.stat(path).st_dev in {os.stat(each).st_dev for each in _OF_SYSTEM}
 
 
 @cache

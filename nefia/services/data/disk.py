@@ -14,6 +14,7 @@ from nefia.config import ServiceConfig
 from nefia.config.confinement import directories_with_own_rule
 from nefia.config.data_places import Place, local_directories, places_of
 from nefia.config.schema.services import CommandConfig
+from nefia.linux import mounts
 from nefia.services.data import directories
 
 LOOK_SECONDS = 5.0
@@ -47,7 +48,7 @@ class Disk:
         return not await self._look(path, partial(os.path.isdir, path))
 
     async def is_on_own_disk(self, path: str) -> bool:
-        return await self._look(path, partial(directories.is_on_own_disk, path))
+        return await self._look(path, partial(mounts.is_on_own_disk, path))
 
     async def identity_of(self, place: Place) -> int | None:
         return await self._look(place.path, partial(directories.identity_of, place))

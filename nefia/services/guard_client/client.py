@@ -76,7 +76,6 @@ from nefia.services.guard_client.connection import (
     start_guard,
 )
 from nefia.services.guard_client.fallback_fencing import fence_without_guard, may_be_stuck
-from nefia.services.guard_client.saving import SavingServices
 from nefia.services.guard_client.state import GuardState, Phase
 from nefia.services.guarded.console_command import GuardedConsole
 from nefia.services.guarded.external_service import ExternalService
@@ -84,6 +83,7 @@ from nefia.services.guarded.failed_stops import FailedStops
 from nefia.services.guarded.promotions import Promotions
 from nefia.services.interface import Remains
 from nefia.services.kinds import kind_of
+from nefia.services.saving import SavingServices
 from nefia.services.shares.claims import ShareClaims
 from nefia.services.shares.fence_client import FenceClient
 from nefia.services.shares.locate import Found, shares_of

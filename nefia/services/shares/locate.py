@@ -14,7 +14,6 @@ from nefia.config.data_places import places_of
 from nefia.guard.ipc import Share
 from nefia.linux import mounts
 from nefia.linux.mounts import NFS_TYPES, Mount
-from nefia.services.data.directories import is_on_own_disk
 
 SMB_TYPES = ("cifs", "smb3")
 OF_SYSTEM = ("/", "/usr", "/etc", sys.executable, nefia.__file__)
@@ -49,7 +48,7 @@ def share_at(path: str, own: Iterable[Path]) -> Found | None:
     Raises OSError.
     """
     mount = mounts.mount_of(path)
-    if mount.kind not in NFS_TYPES and is_on_own_disk(path):
+    if mount.kind not in NFS_TYPES and mounts.is_on_own_disk(path):
         return None
     # A server that squashes root may refuse either directory.
     share = Share(mount.point, next(filter(_can_open, (mount.point, path)), ""))
@@ -71,7 +70,7 @@ def _can_open(directory: str) -> bool:
 def _why_no_gate(mount: Mount, own: Iterable[Path]) -> str:
     if (transport := mount.option("proto")) not in ("tcp", "tcp6"):
         return f"it is mounted with proto={transport}, and only TCP can be fenced"
-    for path in (*OF_SYSTEM, *own):
+    for path in (*OF_SYSTEM, *map(str, own)):
         with suppress(FileNotFoundError):
             other = mounts.mount_of(path)
             if other.kind in NFS_TYPES and other.option("addr") == mount.option("addr"):
