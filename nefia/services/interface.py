@@ -407,8 +407,13 @@ class Guard(Protocol):
     def lease_end(self) -> float:
         """The latest end of the lease that the guard has acknowledged, or -infinity."""
 
-    shares: ShareClaims
-    saving: SavingServices
+    @property
+    def shares(self) -> ShareClaims:
+        """The shares for which this machine may still have writes in its cache."""
+
+    @property
+    def saving(self) -> SavingServices:
+        """The services that still save after their tenure."""
 
     no_nftables: str
     """The reason why the guard could give virtual IPs no lease in the kernel, or ""."""
