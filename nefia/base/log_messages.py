@@ -187,7 +187,7 @@ MESSAGES = {
     "stop_signal_passed_on": "Sent a worker's stop signal to a process that has lost its parent.",
     "sync_failed": "A share has not taken all writes of a service that has ended.",
     "share_not_synced": "A stopped service's writes are not on its share; the sync is repeated.",
-    "share_fence_missing": "Could not start the process that fences NFS shares.",
+    "share_not_fenced": "A service starts on a share whose pending writes cannot be held back.",
     "share_writes_doomed": "The pending writes to the shares will be discarded.",
     "share_writes_discarded": "The pending writes to the shares were discarded; NFS works again.",
     "share_discard_failed": "Could not discard the pending writes; reboot this machine.",

@@ -43,6 +43,11 @@ class NasMachine(UnitMachine):
             self.host.run("umount", NAS, check=False)
         super().switch_off()
 
+    def accept_data(self) -> str:
+        """The command asks systemd for a fence, so it has to run in systemd's namespaces."""
+        done = self.run("nefia", "data", "accept")
+        return done.stdout + done.stderr
+
     def has_gate(self) -> bool:
         return "nefia_shares" in self.host.run("nft", "list", "tables")
 

@@ -113,7 +113,7 @@ def test_each_acknowledged_write_is_kept(workdir):
         ]
         site.configure(services=[virtual_ip(), *services])
         site.cluster.form()
-        site.leader().ok("data", "accept")
+        site.leader().accept_data()
         old = site.serving()
         old.host.shell(CREATE)
         writers = Writers(workdir)

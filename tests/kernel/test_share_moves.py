@@ -32,7 +32,7 @@ class Scene:
         (self.files / "page").write_bytes(bytes(4096))
         site.configure(services=[*services, APP])
         site.cluster.form()
-        self.said = site.leader().ok("data", "accept")
+        self.said = site.leader().accept_data()
 
     def page(self):
         return (self.files / "page").read_text().strip()

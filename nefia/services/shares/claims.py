@@ -113,6 +113,7 @@ class ShareClaims:
         self._notify()
         for each in found:
             if reason := each.why_exposed or await self._put_behind_gate(each):
+                _log.warning("share_not_fenced", share=each.share.mount_point, reason=reason)
                 claim.risks.append(ShareNotFenced(each.share.mount_point, reason))
         return claim.shares
 

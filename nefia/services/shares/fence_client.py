@@ -10,7 +10,6 @@ from itertools import count
 from pathlib import Path
 
 import msgspec
-import structlog
 import trio
 
 from nefia.base.clock import NodeClock, sleep
@@ -39,6 +38,8 @@ from nefia.guard.share_fence.protocol import (
 
 START_SECONDS = 8.0
 """If a fence does not listen by then, another is started. A slow machine gets its gate too."""
+START_ATTEMPTS = 3
+"""systemd answers nothing for a moment while it is updated."""
 CONNECT_SECONDS = 0.02
 RESTART_SECONDS = 1.0
 """The pause after a fence that could not be started, if it has to take over another's gate."""
@@ -48,8 +49,6 @@ SILENT_SECONDS = 10 * protocol.STATUS_SECONDS
 EXIT_SECONDS = 30.0
 """How long a daemon that exits waits for the discard. The fence goes on with it afterwards."""
 CAPABILITIES = "CAP_SYS_ADMIN CAP_NET_ADMIN CAP_NET_RAW CAP_DAC_OVERRIDE CAP_SYS_NICE CAP_IPC_LOCK"
-
-_log = structlog.get_logger("nefia.services")
 
 
 class FenceClient:
@@ -156,8 +155,6 @@ class FenceClient:
             try:
                 connection = await self._connect()
             except OSError as error:
-                if str(self._start_error) != str(error):
-                    _log.warning("share_fence_missing", reason=str(error))
                 self._start_error = error
                 self._is_wanted = trio.Event()
                 self._notify()
@@ -184,18 +181,23 @@ class FenceClient:
         if connection := self._dial():
             return connection
         with self._clock.deadline_scope(self._clock.now() + START_SECONDS):
-            started = await trio.run_process(
-                _command(self._name),
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.DEVNULL,
-                check=False,
-            )
-            if started.returncode:
-                raise OSError(f"{started.args[0]} has failed; see the log")
+            await self._start()
             while not (connection := self._dial()):
                 await sleep(self._clock, CONNECT_SECONDS)
             return connection
         raise TimeoutError(f"it does not listen after {START_SECONDS:g} s")
+
+    async def _start(self) -> None:
+        """Raises OSError."""
+        for _ in range(START_ATTEMPTS):
+            argv = _command(self._name)
+            done = await trio.run_process(
+                argv, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, check=False
+            )
+            if done.returncode == 0:
+                return
+            await sleep(self._clock, RESTART_SECONDS)
+        raise OSError(f"{argv[0]} has failed")
 
     def _dial(self) -> socket.socket | None:
         connection = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
