@@ -31,8 +31,8 @@ KEPT_MUTANTS = (
     _mutant(
         "no timer covers the kept services",
         "nefia/guard/state_machine.py",
-        "min(each.kill_at for each in self._stages)",
-        "self._stages[0].kill_at",
+        "(each.kill_at for each in self._stages)",
+        "(each.kill_at for each in self._stages[:1])",
         "tests/guard/test_state_machine.py::test_nothing_is_violated",
         simulator="guard",
     ),
