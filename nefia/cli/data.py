@@ -90,13 +90,12 @@ def accept(
     for each in [] if paths else new:
         _require_mounted(each, known.get(each.path))
     if accept_loss:
+        holders = {known[each.path].holder for each in new if each.path in known}
+        _warn_of_silent_holders(setup, holders - {"", node_id})
         confirm_start_on_other_data(status, yes=yes)
     else:
         _require_no_link_out(new, services, declared)
     _confirm_exposed_shares(config, new, yes=yes)
-    if accept_loss:
-        holders = {known[each.path].holder for each in new if each.path in known}
-        _confirm_silent_holders(setup, holders - {"", node_id}, yes=yes)
     token = secrets.token_hex(directories.TOKEN_BYTES)
     try:
         for each in new:
@@ -148,15 +147,13 @@ def _confirm_exposed_shares(config: Config, new: Sequence[Place], *, yes: bool) 
         )
 
 
-def _confirm_silent_holders(setup: Setup, holders: set[str], *, yes: bool) -> None:
-    """A script's --accept-loss is its consent, since a lost holder is what that option is for."""
+def _warn_of_silent_holders(setup: Setup, holders: set[str]) -> None:
     members = setup.call(GetMembers()).members if holders else ()
     for silent in (each.id for each in members if each.id in holders and not each.reachable):
         note(
             f"warning: {silent} does not answer. If it is only cut off, its services may go on "
             f"saving there for up to {SAVING_SECONDS:g} s after the cut, while they start here."
         )
-        confirm("Go on?", yes=yes or not os.isatty(0))
 
 
 def _always_mounted(

@@ -40,7 +40,6 @@ OWN_QUESTIONS = [
     "cli/hub/tunnel/importing.py",  # Only the command sees that wg-easy has written the file.
     "cli/restore.py",  # No daemon runs.
     "cli/data.py",  # It has not read the nefia.yaml that names the share.
-    "cli/data.py",  # A script's --accept-loss is its consent to a holder that does not answer.
     # The daemon is not trusted.
     "cli/cert/rotation.py",
     "cli/config/__init__.py",  # a version that is not verified
