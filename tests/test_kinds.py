@@ -50,6 +50,7 @@ OWN_MODULES = {
     "hook": ("nefia.config.validation.unfenced", "nefia.services.guarded.promotions"),
     "compose": (
         "nefia.config.compose",
+        "nefia.config.push.secrets",
         "nefia.config.schema.compose",
         "nefia.config.validation.compose",
         "nefia.services.compose",

@@ -14,12 +14,13 @@ import trio
 
 from nefia.base.clock import NodeClock
 from nefia.base.errors import ServiceFailed
-from nefia.config.schema.services import AddressConfig, ServiceConfig, WireguardConfig
+from nefia.config.schema.services import ServiceConfig, WireguardConfig
 from nefia.config.tunnel.wg_quick import TunnelFile
 from nefia.hub.hubs import tunnels_of
 from nefia.linux.ip_versions import NEW_LINKS, why_new_link_refuses, why_no_ipv6
 from nefia.node.node import Node
 from nefia.services.checks.eligibility import Condition
+from nefia.services.virtual_ip.interfaces import ip_versions_on
 
 INTERVAL_SECONDS = 3.0
 FAILURES = 1
@@ -87,10 +88,7 @@ def ip_versions(
 ) -> list[int]:
     """Return the IP versions of the tunnel's addresses, and of the virtual IPs on its link."""
     versions: set[int] = {each.version for each in file.addresses}
-    for each in services:
-        if isinstance(each, AddressConfig) and each.interface == config.interface:
-            versions.update(6 if ":" in ip else 4 for ip in each.ips)
-    return sorted(versions)
+    return sorted(versions | ip_versions_on(config.interface, services))
 
 
 def clause(config: WireguardConfig, version: int, refusal: str) -> str:

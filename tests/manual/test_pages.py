@@ -46,7 +46,7 @@ FOREIGN_NAMES = {
     *("CAP_IPC_LOCK", "CAP_NET_BIND_SERVICE", "CAP_SYS_NICE", "CAP_SYS_RESOURCE", "HTTPS_PROXY"),
     *("vrrp_priority", "vrrp_rt_priority"),
     *("bin_t", "lib_t"),
-    *("CONN_HEALTH_CHECKS", "CONN_MAX_AGE", "pg_ctlcluster"),
+    *("CONN_HEALTH_CHECKS", "CONN_MAX_AGE", "SECURE_SSL_REDIRECT", "pg_ctlcluster"),
     *("accept_redirects", "fq_codel"),
     *("autosave_interval", "no_root_squash", "pg_dropcluster"),
     *("oom_score_adj", "stop_grace_period", "NEFIA_IMAGE", "NEFIA_OOM_SCORE_ADJ"),

@@ -1,15 +1,14 @@
 """Names, for `config check`, a node that the upgrade will show to be unfit for its addresses."""
 
-from contextlib import closing, suppress
+from contextlib import suppress
 
 from nefia.base.feature_levels import BEFORE_UPGRADE
 lazy from nefia.config import Config
-lazy from nefia.config.schema.services import AddressConfig, WireguardConfig
+lazy from nefia.config.schema.services import WireguardConfig
 lazy from nefia.config.tunnel.wg_quick import read_tunnel_file
 lazy from nefia.hub.address_check import clause, ip_versions
 lazy from nefia.linux.ip_versions import why_new_link_refuses
-lazy from nefia.linux.netlink import NETLINK_ROUTE, Netlink
-lazy from nefia.services.virtual_ip.interfaces import why_ipv6_is_refused
+lazy from nefia.services.virtual_ip.interfaces import ipv6_refusals
 
 
 def notes_on_addresses(config: Config) -> list[str]:
@@ -22,9 +21,8 @@ def notes_on_addresses(config: Config) -> list[str]:
                 for version in ip_versions(each, read_tunnel_file(each.config), services):
                     refusal = why_new_link_refuses(version)
                     clauses.append(refusal and clause(each, version, refusal))
-            elif isinstance(each, AddressConfig):
-                with closing(Netlink(NETLINK_ROUTE)) as netlink:
-                    clauses.append(why_ipv6_is_refused(each, netlink))
+    with suppress(OSError):
+        clauses += ipv6_refusals(services)
     return [
         f"{BEFORE_UPGRADE} {config.node_id} will be unfit to lead, since {each}."
         for each in dict.fromkeys(filter(None, clauses))

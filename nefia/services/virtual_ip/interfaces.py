@@ -1,7 +1,7 @@
 """Finds the interfaces that virtual IPs need and this machine lacks, before any service starts."""
 
 import socket
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
 
 from nefia.config import ServiceConfig
@@ -14,6 +14,22 @@ def on_tunnels(services: Sequence[ServiceConfig]) -> set[str]:
     """Return the address services on a tunnel's interface, which only the leader has."""
     tunnels = {each.created_interface for each in services} - {None}
     return {e.name for e in services if isinstance(e, AddressConfig) and e.interface in tunnels}
+
+
+def ip_versions_on(interface: str, services: Iterable[ServiceConfig]) -> set[int]:
+    """Return the IP versions of the virtual IPs that name this interface."""
+    addresses = (each for each in services if isinstance(each, AddressConfig))
+    ips = (ip for each in addresses if each.interface == interface for ip in each.ips)
+    return {6 if ":" in ip else 4 for ip in ips}
+
+
+def ipv6_refusals(services: Iterable[ServiceConfig]) -> list[str]:
+    """Return a clause for each virtual IP whose interface would refuse its IPv6 address."""
+    addresses = [each for each in services if isinstance(each, AddressConfig)]
+    if not addresses:
+        return []
+    with closing(Netlink(NETLINK_ROUTE)) as netlink:
+        return [why for each in addresses if (why := why_ipv6_is_refused(each, netlink))]
 
 
 def why_ipv6_is_refused(config: AddressConfig, netlink: Netlink) -> str:
