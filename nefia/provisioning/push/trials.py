@@ -184,8 +184,9 @@ class TrialKeeper(VersionSource):
             return ""
         pushed = self._table.records.get(unproven.changed_in)
         since_ms = pushed.pushed_ms if pushed else 0
-        started = self._outside.clock.now() - node.services.running_seconds(name)
-        started_ms = node.replica.cluster_ms(started)
+        # The cluster's clock can be read only for the present.
+        now_ms = node.replica.cluster_ms(self._outside.clock.now())
+        started_ms = now_ms - round(node.services.running_seconds(name) * 1000)
         workers = (each for each in self._config().services if each.name == name)
         for queue in (queue for each in workers for queue in queues_judged_by_tasks(each)):
             if why := why_tasks_fail(queue, node.machine.streak_of(queue), since_ms, started_ms):
