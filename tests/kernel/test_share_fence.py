@@ -220,31 +220,6 @@ def test_it_leaves_no_gate_although_it_learns_nothing(rig, why):
     assert rig.damaged() == []
 
 
-def test_the_next_fence_takes_over_from_a_killed_one(rig):
-    rig.start_fence()
-    rig.lose_lease_with_pending_writes()
-    os.kill(rig.fence.pid, signal.SIGKILL)
-    rig.write_all(NEW)
-    time.sleep(3)  # Its table at `egress` has gone with it, so no packet may wait for ARP.
-    rig.heal()
-    rig.start_fence()
-    rig.successor_takes_over()
-    assert rig.fence.status.failure == ""
-    assert rig.damaged() == []
-
-
-def test_the_gate_stays_if_the_discard_fails(rig):
-    rig.start_fence("discard.DISCARD_SECONDS = 2; discard.OpenShare.fail_requests = lambda _: None")
-    rig.lose_lease_with_pending_writes()
-    rig.successor_takes_over()
-    assert "does not end" in rig.fence.status.failure
-
-    rig.heal()
-    with rig.fence.leading(view(3, tenure=2)):
-        time.sleep(RETRANSMIT_SECONDS)
-    assert {(rig.files / name).read_bytes() for name in NAMES} == {NEW}
-
-
 @pytest.mark.parametrize("directory", ["other", "nas"])
 def test_a_program_on_another_mount_only_pauses(rig, directory):
     rig.server.mount(rig.client, "/run/mine", "vers=4.2,nosharecache", directory)
@@ -304,3 +279,28 @@ def test_cifs_is_exposed(rig):
     damaged = rig.damaged()
     print(f"CIFS has damaged: {damaged}")
     assert damaged
+
+
+def test_the_next_fence_takes_over_from_a_killed_one(rig):
+    rig.start_fence()
+    rig.lose_lease_with_pending_writes()
+    os.kill(rig.fence.pid, signal.SIGKILL)
+    rig.write_all(NEW)
+    time.sleep(3)  # Its table at `egress` has gone with it, so no packet may wait for ARP.
+    rig.heal()
+    rig.start_fence()
+    rig.successor_takes_over()
+    assert rig.fence.status.failure == ""
+    assert rig.damaged() == []
+
+
+def test_the_gate_stays_if_the_discard_fails(rig):
+    rig.start_fence("discard.DISCARD_SECONDS = 2; discard.OpenShare.fail_requests = lambda _: None")
+    rig.lose_lease_with_pending_writes()
+    rig.successor_takes_over()
+    assert "does not end" in rig.fence.status.failure
+
+    rig.heal()
+    with rig.fence.leading(view(3, tenure=2)):
+        time.sleep(RETRANSMIT_SECONDS)
+    assert {(rig.files / name).read_bytes() for name in NAMES} == {NEW}

@@ -1,11 +1,13 @@
 """The kernel's own NFS server on a host of the lab, and its clients. It needs Debian's kernel."""
 
 import signal
-from contextlib import ExitStack, suppress
+import time
+from contextlib import ExitStack
 from pathlib import Path
 
 from tests.lab.hosts import Host
 from tests.opened import Opened
+from tests.waiting import LIMIT_SECONDS
 
 EXPORT = "/run/export"
 SERVE = f"""
@@ -50,8 +52,14 @@ class NfsServer(Opened):
 
 
 def let_go(client: Host) -> None:
-    """End all processes of a host, and open its gate. Its end would otherwise wait for ever."""
+    """End all processes of a host, and open its gate. Its end would otherwise wait for ever.
+
+    A fence whose sync waits behind its own gate dies only once that sync has failed.
+    """
+    give_up_at = time.monotonic() + LIMIT_SECONDS
     client.signal_all(signal.SIGSTOP)
     client.signal_all(signal.SIGKILL)
-    with suppress(AssertionError):
-        client.run("nft", "flush", "ruleset")
+    client.run("nft", "flush", "ruleset")
+    while "nefia_shares" in client.run("nft", "list", "tables"):
+        client.run("timeout", "1", "umount", "-acf", "-t", "nfs,nfs4", check=False)
+        assert time.monotonic() < give_up_at, "the gate stays"
