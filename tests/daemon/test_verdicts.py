@@ -146,6 +146,23 @@ async def test_the_cure_of_a_stopped_service_is_not_judged_by_its_old_failures()
 # Which time counts.
 
 
+async def test_the_cluster_clock_may_be_set_forward_during_a_trial():
+    async with deployments() as site:
+        leader, standby, _ = site.members
+        replica = leader.node.replica
+
+        async def set_forward():
+            await soon(lambda: site.serving().get("web") == "good 2")
+            await trio.sleep(2)
+            now = leader.node.history.clock.now()
+            replica.cluster_clock.lead(now, replica.cluster_ms(now) + 1)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(set_forward)
+            pushed = await site.deploy(standby, "good 2")
+        assert pushed.exit_code == 0, pushed.output
+
+
 def block_start(monkeypatch, name):
     """Return a list. While it has an item, the service cannot start, as without its data."""
     blocked = ["its data is on a node that is down"]
