@@ -269,11 +269,13 @@ def _cannot_touch(company: PortalCompany, page: Page, name: str) -> None:
     fields = page.locator("input[type=hidden]").evaluate_all(HIDDEN_FIELDS)
     fields["key"] = before["public_key"]
     for path in ("", "/connection", "/rotate", "/remove", "/disable", "/enable"):
-        for target in (name, before["public_key"]):
-            url = f"{URL}/device{path}?{urlencode({'name': target})}"
+        by_key = {"name": "phone", "key": before["public_key"]}
+        for target in [by_key] if path == "/connection" else [{"name": name}, by_key]:
+            url = f"{URL}/device{path}?{urlencode(target)}"
             for body in (None, urlencode(fields)):
                 status, text = page.evaluate(FETCH, [url, body])
-                assert status in (403, 404, 405) or "removed already" in text, (url, body, status)
+                is_gone = "removed already" in text or "new key or was removed" in text
+                assert status in (403, 404, 405) or is_gone, (url, body, status)
                 assert "earlier sign-in" not in text, "the form was refused for its token"
                 assert "allow cookies" not in text, "the form was refused for its seed"
                 assert before["allowed_ips"][0].partition("/")[0] not in text
@@ -284,6 +286,17 @@ def _cannot_touch(company: PortalCompany, page: Page, name: str) -> None:
     after = company.peers()[name]
     for setting in ("public_key", "state", "owner", "group"):
         assert after[setting] == before[setting]
+
+
+def _tells_accounts_apart(admin: Page, anna: str) -> None:
+    """Another account has Anna's name too. `anna` is her id."""
+    for path in ("/", "/?search=anna", "/people", "/sign-ins", "/group?name=staff"):
+        admin.goto(URL + path)
+        expect(admin.locator("main")).to_contain_text(f"anna ({anna})")
+    admin.goto(f"{URL}/people")
+    click(admin, f"anna ({anna})", "link")
+    click(admin, "Changes to and by this person", "link")
+    expect(admin.locator("main")).to_contain_text("is disabled")
 
 
 def _loses_group(browser: Browser, provider: Provider, account: str) -> None:
@@ -346,6 +359,7 @@ def test_openid_admits_the_right_people_to_their_own_devices(company, browser):
         expect(sign_in(browser, "anna").get_by_text("Disabled").first).to_be_visible()
         assert not company.phone_reaches(), "signing in enables nothing"
         click(ida, "Enable")
+        _tells_accounts_apart(ida, peer["person"])
         company.connect_phone(file)
         _loses_group(browser, provider, "anna")
     _outage(browser, page, name)

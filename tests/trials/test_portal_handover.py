@@ -59,6 +59,53 @@ def test_a_leavers_file_stops_working_when_her_laptop_is_handed_on(tmp_path, tim
         until(lambda: connects(company.phone, PAYROLL, WEB), "Ivy reaches payroll")
 
 
+def test_the_right_laptop_and_a_suspended_persons_router_pass_nothing(tmp_path, timeouts):
+    with company_at(tmp_path, timeouts) as company, Browser(company) as browser:
+        company.form()
+        watch_portal(company.site)
+        file = tmp_path / "access.yaml"
+        file.write_text(POLICY)
+        company.nefia("tunnel", "access", "apply", str(file))
+        company.nefia("tunnel", "add", "laptop", "--owner=Lea", "--group=staff", "--expires=1s")
+        until(lambda: company.peers()["laptop"]["state"] == "expired", "Lea's laptop has expired")
+        company.connect_phone(
+            company.nefia("tunnel", "add", "laptop", "--owner=Ivy", "--group=staff")
+        )
+        until(company.phone_reaches, "Ivy's laptop reaches the server")
+        desk = Desk(browser, "phone")
+
+        desk.sees("Expired", "namesakes")
+        expect(desk.page.get_by_text("office except payroll").first).to_be_visible()
+        desk.page.locator("tr", has_text="Lea").get_by_role(
+            "link", name="laptop", exact=True
+        ).click()
+        desk.follow("Remove")
+        desk.sees("It belongs to Lea", "remove")
+        click(desk.page, "Remove device")
+        desk.sees("laptop was removed", "removed")
+        assert company.phone_reaches()
+        desk.follow("laptop", "It is lost")
+        desk.sees("It belongs to Ivy", "lost")
+        click(desk.page, "Revoke key and create link")
+        desk.sees("The old key is revoked", "revoked")
+        assert not company.phone_reaches()
+
+        routed = "--allowed-ips=10.77.0.50/32,192.168.9.0/24"
+        router = company.nefia("tunnel", "add", "router", "--person=Ivy", routed)
+        company.connect_phone(router)
+        until(company.phone_reaches, "the router reaches the server")
+        company.nefia("person", "suspend", "Ivy")
+        desk.follow("Devices", "router", "Disable")
+        click(desk.page, "Disable device")
+        desk.sees("Also disabled", "router")
+        company.nefia("person", "resume", "Ivy")
+        company.connect_phone(router)
+        assert not company.phone_reaches()
+        company.nefia("tunnel", "enable", "router")
+        company.connect_phone(router)
+        until(company.phone_reaches, "only an operator lets the router back in")
+
+
 LEAVER = "Maximiliane Oberhuber-Schmidt"
 LEAVERS_DEVICE = "maximiliane.oberhuber@example.com"
 CUT_SHORT = """[...document.querySelectorAll("main *, .person span")]
