@@ -10,15 +10,26 @@ from nefia.hub.actions import help_desk
 from nefia.portal import words
 from nefia.portal.site import Site
 from tests.hub.actions.office import new_key
-from tests.portal.payroll_office import *  # noqa: F403
-from tests.portal.payroll_office import page_of, person, preview_of_list
+from tests.hub.actions.payroll_policy import POLICY
+from tests.portal.payroll_office import admin, page_of, person, preview_of_list
 from tests.portal.rows import add_device, add_guest, open_row
-from tests.portal.visits import add, invite, use
+from tests.portal.visits import _without_nftables, add, invite, use
+from tests.portal.web import Web, office, unformed
+from tests.tiers import mostly_for_release
+
+__all__ = ["_without_nftables", "admin", "office", "unformed"]
 
 pytestmark = pytest.mark.slow
 
 HISTORY = "Changes to and by this person"
 ROUTER = ["10.77.0.20/32", "192.168.9.0/24"]
+
+
+@pytest.fixture
+async def web(office):
+    """The payroll office on one machine, since nothing here fails over."""
+    await office.tunnel("access_apply", policy=POLICY)
+    return Web(office)
 
 
 def unmarked(page, name):
@@ -80,6 +91,7 @@ async def test_a_link_is_shown_although_the_daemon_cannot_say_who_has_a_namesake
     assert f"Ann ({ann})" in page.text
 
 
+@pytest.mark.release
 async def test_an_invited_device_gets_a_free_name_if_its_own_is_taken(web, admin):
     guest, page = await web.invited("phone", person="Ivy")
     machine = await add(web, "phone")
@@ -119,7 +131,10 @@ async def test_a_suspended_persons_router_is_disabled_and_stays_so(web, admin):
     assert (await web.office.peer("pc"))["state"] == "disabled"
 
 
-@pytest.mark.parametrize("name", ["ada", "an-administrator-with-a-long-address@example.com"])
+@pytest.mark.parametrize(
+    "name",
+    mostly_for_release(["ada", "an-administrator-with-a-long-address@example.com"], landing=1),
+)
 async def test_the_history_of_an_administrator_with_a_link_has_their_changes(web, admin, name):
     ada = await web.admin(name)
     await ada.press(await ada.open("/device?name=pc"), "Disable")

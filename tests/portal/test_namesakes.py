@@ -81,7 +81,7 @@ def test_every_form_about_a_device_or_a_person_has_a_case():
     assert OF_DEVICES.keys() | OF_PEOPLE.keys() == about_one
 
 
-@pytest.mark.parametrize("path", mostly_for_release([*OF_DEVICES], landing=2))
+@pytest.mark.parametrize("path", mostly_for_release([*OF_DEVICES], landing=1))
 async def test_a_form_of_an_expired_device_leaves_its_namesake_alone(web, path):
     laptops = await two_laptops(web)
     if path == "/device/enable":
@@ -120,6 +120,7 @@ async def test_a_form_of_a_person_leaves_their_namesake_alone(web, path, which):
     assert changed(before, records(web)) == {meant}
 
 
+@pytest.mark.release
 async def test_every_link_to_a_device_has_its_key(web):
     laptops = await two_laptops(web)
     admin = await web.admin()

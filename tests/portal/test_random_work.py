@@ -17,7 +17,6 @@ from tests.hub.actions.office import new_key
 from tests.portal.rows import add_device, add_guest, changed, records
 from tests.portal.visits import _without_nftables, in_days, use  # noqa: F401
 from tests.portal.web import *  # noqa: F403
-from tests.tiers import mostly_for_release
 
 pytestmark = pytest.mark.slow
 
@@ -213,7 +212,8 @@ def place_of(url: str) -> str:
     return f"{parts.path}?{parts.query}"
 
 
-@pytest.mark.parametrize("seed", mostly_for_release([*range(12)], landing=1))
+@pytest.mark.release
+@pytest.mark.parametrize("seed", range(12))
 async def test_an_action_changes_only_the_row_that_the_page_showed(web, seed):
     day = Day(web, await web.admin(), seed)
     for name in (*PEOPLE, "Tom"):
@@ -224,7 +224,7 @@ async def test_an_action_changes_only_the_row_that_the_page_showed(web, seed):
     jobs = [day.work_on_a_device] * 4 + [day.work_on_a_person] * 2
     jobs += [day.revoke_a_link, day.invite_a_new_person, day.invite_a_new_person]
 
-    for _ in range(30 if seed else 12):
+    for _ in range(30):
         await day.random.choice(jobs)()
 
     assert day.changes > 3

@@ -97,7 +97,7 @@ def comparable(admitted):
     }
 
 
-@pytest.mark.landing(first=2)
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("seed", range(20))
 def test_the_decision_on_the_changes_equals_the_full_decision(seed):
     random = Random(seed)
