@@ -1,23 +1,17 @@
 """What a hub from `nefia setup` says on its ordinary days, in status, the alerts and the portal.
 
-The words are kept in fixtures/ordinary-days, so that a review shows each change of them. To write
-them again, run the tests with NEFIA_RECORD=1. Times and durations are left out, and so are the
-notices that the healthy cluster has too.
+The words are kept in fixtures/ordinary-days, so that a review shows each change of them.
 """
 
-import os
 import re
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from difflib import unified_diff
 from pathlib import Path
-from textwrap import indent
 
 import pytest
 
 from nefia.provisioning.ca_holder import PATIENCE_SECONDS
-from tests.diagnosis.advice import unconditional_steps
 from tests.lab import faults
 from tests.lab.daemon import PATIENT
 from tests.lab.guided_hub import GuidedHub
@@ -25,19 +19,12 @@ from tests.lab.machines.images import scratch
 from tests.lab.machines.nspawn import NspawnMachine, nspawn
 from tests.lab.procedures import MANUAL, PUSH, append, lead_with
 from tests.lab.site import PASSED_OVER_SECONDS, Site
+from tests.trials.transcripts import Transcript
 from tests.waiting import at_leisure
-from tools.debian_package import ROOT
 
-TRANSCRIPTS = ROOT / "fixtures/ordinary-days"
 MAX_WORDS = 60
 SETTLED_SECONDS = PATIENCE_SECONDS + 6
 """By then every consequence of a fault has become a warning."""
-VARYING = {
-    r"\d{4}-\d\d-\d\dT[\d:.]+Z|\d+ \w{3} \d{4}, [\d:]+ UTC": "TIME",
-    r"(?<![\w.])(\d+m)?\d+(\.\d+)? ?m?s\b": "N s",
-    # A dead host is first silent, and has no route once the kernel has given up on ARP.
-    r"it did not answer within N s|No route to host": "LINK ERROR",
-}
 WORKER = """\
   - name: jobs
     kind: command
@@ -49,29 +36,19 @@ CLOSE_PORT = """table inet office {
 }"""
 
 
-class Day:
-    """Writes down what a reader is told, and holds each text to the rules."""
+class Day(Transcript):
+    """Writes down what a hub's reader is told, and holds each text to the rules."""
 
     def __init__(self, hub: GuidedHub) -> None:
+        super().__init__(hub.chat)
         self.hub = hub
-        self.parts: list[str] = []
-        self._alerts_read = len(hub.chat.posts)
-
-    def step(self, what: str) -> None:
-        self.parts.append(f"## {what}")
-
-    def _note(self, door: str, text: str) -> None:
-        assert unconditional_steps(text) == [], door
-        for pattern, placeholder in VARYING.items():
-            text = re.sub(pattern, placeholder, text)
-        self.parts.append(f"{door}:\n{indent(text.strip() or '(nothing)', '    ')}")
 
     def status(self, machine: NspawnMachine, cause: str = "") -> None:
         """`cause` is the code of the one cause that it must name, or "" for none."""
         said = machine.cli("status").stderr
         assert re.findall(r"(?m)^  code: (\w+)$", said) == ([cause] if cause else []), said
         assert len(said.split()) <= MAX_WORDS, said
-        self._note(f"nefia status on {machine}", said)
+        self.note(f"nefia status on {machine}", said)
 
     def portal(self) -> None:
         page = self.hub.page("/machines")
@@ -79,20 +56,12 @@ class Day:
         assert len(entries) <= 1, page.text
         texts = [page.one(id=each).text for each in ("survives", "summary")]
         lines = "\n".join([*texts, *(each.text for each in entries)]).splitlines()
-        self._note("the portal", "\n".join(" ".join(it.split()) for it in lines if it.strip()))
+        self.note("the portal", "\n".join(" ".join(it.split()) for it in lines if it.strip()))
 
-    def alerts(self, *titles: str) -> None:
-        """Wait for as many messages as there are titles. No other may have come."""
-
-        def new() -> list[str]:
-            return self.hub.chat.posts[self._alerts_read :]
-
-        at_leisure(lambda: len(new()) >= len(titles), f"the chat has {titles}")
-        posts = [each.replace("\r", "") for each in new()]
-        self._alerts_read += len(posts)
-        assert [each.partition("\n")[0] for each in posts] == [f"office: {it}" for it in titles]
+    def alerts(self, *titles: str) -> list[str]:
+        posts = super().alerts(*titles)
         assert all(len(re.findall(r"\[\w+\]", each)) <= 1 for each in posts)
-        self._note("the alerts", "\n\n".join(posts))
+        return posts
 
 
 @pytest.fixture(scope="module")
@@ -139,16 +108,6 @@ def await_outage_of(machine: NspawnMachine, site: Site) -> None:
     at_leisure(is_settled, f"the leader has recorded that {machine} is off")
 
 
-def compare(day: Day, name: str) -> None:
-    file = TRANSCRIPTS / f"{name}.txt"
-    text = "\n\n".join(day.parts) + "\n"
-    if os.environ.get("NEFIA_RECORD"):
-        TRANSCRIPTS.mkdir(exist_ok=True)
-        file.write_text(text)
-    changes = list(unified_diff(file.read_text().splitlines(), text.splitlines(), lineterm=""))
-    assert not changes, "\n".join(changes)  # pytest would cut its own comparison short.
-
-
 @contextmanager
 def shut_down(machine: NspawnMachine) -> Iterator[None]:
     machine.type("systemctl stop nefia")
@@ -174,7 +133,7 @@ def test_a_reboot(day: Day, number: int):
     await_calm(site)
     day.status(machine)
     day.alerts()
-    compare(day, f"reboot-of-{machine}")
+    day.compare(f"reboot-of-{machine}")
 
 
 def test_patch_day(day: Day):
@@ -195,7 +154,7 @@ def test_patch_day(day: Day):
     await_calm(site)
     day.status(first)
     day.alerts()
-    compare(day, "patch-day")
+    day.compare("patch-day")
 
 
 def test_a_dead_standby(day: Day):
@@ -210,7 +169,7 @@ def test_a_dead_standby(day: Day):
         day.portal()
     day.step("node-3 is back")
     day.alerts("all clear")
-    compare(day, "dead-standby")
+    day.compare("dead-standby")
 
 
 def test_a_cut_off_standby(day: Day):
@@ -225,7 +184,7 @@ def test_a_cut_off_standby(day: Day):
     day.step("the port is open again")
     second.host.run("nft", "delete table inet office")
     day.alerts("all clear")
-    compare(day, "closed-port")
+    day.compare("closed-port")
 
 
 def test_a_standby_with_another_address(day: Day):
@@ -239,7 +198,7 @@ def test_a_standby_with_another_address(day: Day):
     day.portal()
     third.host.shell("ip address flush dev eth0", "ip address add 10.99.0.3/24 dev eth0")
     third.host.shell("ip route add default via 10.99.0.254")
-    compare(day, "another-address")
+    day.compare("another-address")
 
 
 def test_a_switchover_beside_a_job(day: Day):
@@ -263,7 +222,7 @@ def test_a_switchover_beside_a_job(day: Day):
     await_calm(site)
     day.status(second)
     day.alerts()
-    compare(day, "switchover-beside-a-job")
+    day.compare("switchover-beside-a-job")
 
 
 def test_a_new_member(day: Day):
@@ -281,4 +240,4 @@ def test_a_new_member(day: Day):
     day.status(fourth)
     day.portal()
     day.alerts()
-    compare(day, "new-member")
+    day.compare("new-member")
