@@ -64,10 +64,14 @@ class Bundles:
 
     def require_may_lead(self, peer: str) -> None:
         """Raise Permission for a witness, and PeerUnreachable while that is not known yet."""
-        if self._node().member_health.report_of(peer) is None:
+        node = self._node()
+        if self.may_lead(peer):
+            return
+        if node.member_health.report_of(peer) is None:
             raise PeerUnreachable(f"it has no health report of {peer} yet")
-        if not self.may_lead(peer):
-            raise Permission(f"{peer} is not known to run services, and a witness gets no files")
+        if peer != node.node_id and peer not in node.member_health.connected():
+            raise PeerUnreachable(f"it has lost its connection to {peer}")
+        raise Permission(f"{peer} is not known to run services, and a witness gets no files")
 
     async def obtain(self, version: Version, sources: Iterable[str]) -> bytes:
         """Return a bundle that is durable here, fetching it if needed. Raises NefiaError."""
