@@ -39,7 +39,7 @@ upgrade look for it in the output, and stop until they get `--yes`."""
 SAFE_DEFAULTS_LEVEL = 11
 """An entry follows the rules of 0.10.0, which refuse what 0.9.0 warned of."""
 
-TRIALS_LEVEL = 12
+LEVEL_OF_0_11 = 12
 """An entry follows the rules of 0.11.0, such as those for a bounded and ordered queue."""
 
 LEVEL_OF_0_12 = 13

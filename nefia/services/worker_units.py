@@ -19,7 +19,7 @@ from nefia.config.schema.service_base import ServiceBase
 from nefia.config.units import stop_timeout_of
 from nefia.services.interface import BATCH_SECONDS
 
-POLLED = ("TimeoutStopUSec", "ExecMainCode", "MainPID")
+POLLED: tuple[str, ...] = ("TimeoutStopUSec", "ExecMainCode", "MainPID")
 """The properties that only this module reads."""
 _STARTED = "ExecMainStartTimestampMonotonic"
 _EXITED = "ExecMainExitTimestampMonotonic"

@@ -20,7 +20,7 @@ from itertools import chain, islice
 from typing import Any, get_args
 
 from nefia.base.errors import InvalidArgument, NotFound, OtherMachine
-from nefia.base.feature_levels import LEVEL_OF_0_12, TRIALS_LEVEL
+from nefia.base.feature_levels import LEVEL_OF_0_11, LEVEL_OF_0_12
 from nefia.raft.configuration import RECOVERED, REMOVED, Configuration
 from nefia.raft.timing import MAX_EPOCHS_AHEAD, epoch_of, first_of_epoch
 from nefia.state import commands
@@ -476,7 +476,7 @@ class Machine:
         self._queue.last_token = max(self._queue.last_token, first_of_epoch(term))
         if configuration.features >= DeadTaskKeeping.stored.level:
             transitions.begin_keeping(self._queue)
-        if configuration.features >= TRIALS_LEVEL:
+        if configuration.features >= LEVEL_OF_0_11:
             transitions.begin_evicting(self._queue)
             lost_defaults.end(self.tunnels)
         if configuration.features >= LEVEL_OF_0_12:

@@ -56,6 +56,7 @@ RIGHT_BY_NAME = {"peers": '[{"name":"a","public_key":"k"}]', "default": '"none"'
 ASSIGNMENTS = {"assignments": '[{"device":"a","person":"b"}]'}
 RIGHT_BY_NAME |= {"included": '["a"]', "sha256": f'"{"0" * 64}"'}
 RIGHT_BY_ACTION = {
+    "portal_namesakes": {"people": '["1"]'},
     "data_accept": {"directories": '[{"path":"/a"}]', "token": json.dumps("0" * 32)},
     "backup_max_age": {"max_age": '"24h"'},
     "lifetime_preview": {"lifetime": '"24h"'},

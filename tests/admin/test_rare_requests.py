@@ -56,13 +56,13 @@ def test_a_delete_keeps_its_conditions_and_its_slot():
     assert command(slot="s", slot_counter=2) == DeleteValueInSlot("k", 3, 7, "s", 2)
 
 
-@pytest.mark.parametrize("second", [Guest("anna"), Guest("ben", new_secret="A" * 43)])
-def test_two_guests_share_neither_a_name_nor_a_secret(second, monkeypatch):
+def test_two_guests_may_share_a_name_but_no_secret(monkeypatch):
     monkeypatch.setattr("nefia.api.hub.guests.check_secret", lambda secret: None)
     anna = Guest("anna", new_secret="A" * 43)
-    PortalInviteMany(guests=(anna, Guest("carl"), Guest("dora")), secret="s").check()
+    PortalInviteMany(guests=(anna, Guest("anna"), Guest("dora")), secret="s").check()
+    ben = Guest("ben", new_secret="A" * 43)
     with pytest.raises(InvalidArgument, match="of their own"):
-        PortalInviteMany(guests=(anna, second), secret="s").check()
+        PortalInviteMany(guests=(anna, ben), secret="s").check()
 
 
 async def test_an_action_without_a_rule_for_its_grant_is_refused(monkeypatch):

@@ -47,7 +47,7 @@ FOREIGN_NAMES = {
     *("vrrp_priority", "vrrp_rt_priority"),
     *("bin_t", "lib_t"),
     *("CONN_HEALTH_CHECKS", "CONN_MAX_AGE", "SECURE_SSL_REDIRECT", "pg_ctlcluster"),
-    *("accept_redirects", "fq_codel"),
+    *("accept_redirects", "fq_codel", "CONFIG_INET_DIAG_DESTROY"),
     *("autosave_interval", "no_root_squash", "pg_dropcluster"),
     *("oom_score_adj", "stop_grace_period", "NEFIA_IMAGE", "NEFIA_OOM_SCORE_ADJ"),
 }

@@ -2,7 +2,7 @@
 
 from datetime import datetime
 
-from nefia.base.feature_levels import TRIALS_LEVEL
+from nefia.base.feature_levels import LEVEL_OF_0_11
 from nefia.base.timetable import Timetable
 from nefia.node.schedules import RunPlan, next_change
 from nefia.state import commands as c
@@ -22,7 +22,7 @@ class Scheduled(Driver):
 
     def __init__(self, cron, start, zone="UTC", max_attempts=3):
         super().__init__()
-        at_level(TRIALS_LEVEL, self)
+        at_level(LEVEL_OF_0_11, self)
         self.job = RunPlan(NAME, Timetable(cron, zone), max_attempts)
         self.now = start
         self.look()

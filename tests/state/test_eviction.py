@@ -7,7 +7,7 @@ import pytest
 
 from nefia.api.task_facts import DROPPED, OUTCOME_UNKNOWN
 from nefia.base.errors import NotFound
-from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL, TRIALS_LEVEL
+from nefia.base.feature_levels import LEVEL_OF_0_11, SAFE_DEFAULTS_LEVEL
 from nefia.cli.worker.result import CommandResult
 from nefia.state import commands as c
 from nefia.state import limits
@@ -27,7 +27,7 @@ FAILED_COMMAND = b'{"exit_code":3,"output":""}'
 WRITTEN = c.SetRetention(DAY_MS, MINUTE_MS)
 
 
-def state(limit_bytes=LIMIT, level=TRIALS_LEVEL):
+def state(limit_bytes=LIMIT, level=LEVEL_OF_0_11):
     return at_level(level, limited(limit_bytes))
 
 
@@ -275,7 +275,7 @@ def test_a_written_retention_is_kept_and_then_only_pushes_are_refused():
 def test_an_upgrade_evicts_nothing_until_the_leader_has_said_that_it_may():
     driver = state(level=SAFE_DEFAULTS_LEVEL)
     flood(driver, rounds=10)
-    at_level(TRIALS_LEVEL, driver)
+    at_level(LEVEL_OF_0_11, driver)
     settle(driver)
     assert driver.machine.queue_stats()["busy"].done == 2000
     driver.do(c.DEFAULT_RETENTION)

@@ -7,7 +7,7 @@ from base64 import b64encode
 import pytest
 from msgspec.structs import astuple, replace
 
-from nefia.base.feature_levels import LEVEL_OF_0_12, SAFE_DEFAULTS_LEVEL, TRIALS_LEVEL
+from nefia.base.feature_levels import LEVEL_OF_0_11, LEVEL_OF_0_12, SAFE_DEFAULTS_LEVEL
 from nefia.state import codec
 from nefia.state import commands as c
 from nefia.state.machine import Machine
@@ -94,7 +94,7 @@ SHAPES = {
 
 @pytest.mark.parametrize("ids", [False, True])
 @pytest.mark.parametrize("shape", SHAPES)
-@pytest.mark.parametrize("level", [SAFE_DEFAULTS_LEVEL, TRIALS_LEVEL, LEVEL_OF_0_12])
+@pytest.mark.parametrize("level", [SAFE_DEFAULTS_LEVEL, LEVEL_OF_0_11, LEVEL_OF_0_12])
 def test_a_record_counts_more_than_it_takes(level, shape, ids):
     """The records are loaded from a snapshot, where they share the fewest objects."""
     driver = at_level(level, limited(2**30))
@@ -127,7 +127,7 @@ def test_a_done_task_counts_more_than_it_takes_with_no_time_in_common():
 
 
 @pytest.mark.parametrize(("keys", "failures"), [(256, 0), (0, 1)], ids=["keys", "rare failures"])
-@pytest.mark.parametrize("level", [TRIALS_LEVEL, LEVEL_OF_0_12])
+@pytest.mark.parametrize("level", [LEVEL_OF_0_11, LEVEL_OF_0_12])
 def test_what_evicted_tasks_leave_counts_more_than_it_takes(level, keys, failures):
     driver = at_level(level, limited(2**30))
     empty_bytes = min(bytes_to_load(driver.machine) for _ in range(2)) + NOISE_BYTES

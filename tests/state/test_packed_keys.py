@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from nefia.base.feature_levels import LEVEL_OF_0_12, TRIALS_LEVEL
+from nefia.base.feature_levels import LEVEL_OF_0_11, LEVEL_OF_0_12
 from nefia.state import commands as c
 from nefia.state.queue import expiry
 from nefia.state.queue.packed_keys import PackedKey, PackedKeys
@@ -58,7 +58,7 @@ def test_the_keys_of_20_tasks_a_second_fit_a_machine_with_1_gb():
     assert spent.footprint_bytes / 5000 * 20 * 86_400 < 0.98 * 224 * MIB / 2
 
 
-@pytest.mark.parametrize("level", [TRIALS_LEVEL, LEVEL_OF_0_12])
+@pytest.mark.parametrize("level", [LEVEL_OF_0_11, LEVEL_OF_0_12])
 def test_a_spent_key_is_held_for_its_day_also_through_an_upgrade(level):
     driver = at_level(level)
     run(driver, b"null", key="k")

@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from nefia.base.feature_levels import TRIALS_LEVEL
+from nefia.base.feature_levels import LEVEL_OF_0_11
 from nefia.state import commands as c
 from nefia.state.records import DONE, LEASED, Refusal, Task
 from tests.state.dying import at_level
@@ -34,7 +34,7 @@ def has_failed(task: Task) -> bool:
 class Scene:
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
-        self.machine = at_level(TRIALS_LEVEL, limited(LIMIT)).machine
+        self.machine = at_level(LEVEL_OF_0_11, limited(LIMIT)).machine
         self.twin = reloaded(self.machine)
         self.now_ms = 1_000_000
         self.numbers = count(1)

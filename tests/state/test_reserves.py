@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from nefia.base.feature_levels import LEVEL_OF_0_12, TRIALS_LEVEL
+from nefia.base.feature_levels import LEVEL_OF_0_11, LEVEL_OF_0_12
 from nefia.state import commands as c
 from nefia.state.limits import SHORT_TEXT_BYTES
 from nefia.state.records import DEAD, PENDING, KvOutcome, Refusal, TasksOutcome
@@ -59,7 +59,7 @@ def test_tasks_that_push_and_fail_cannot_stop_the_claims():
 
 
 def test_one_queue_keeps_nearly_all_its_room_and_blocks_no_other():
-    _, before = full(TRIALS_LEVEL, limit=2 * LIMIT)
+    _, before = full(LEVEL_OF_0_11, limit=2 * LIMIT)
     driver, accepted = full(limit=2 * LIMIT)
     assert accepted > 0.96 * before
     assert fill(driver, lambda _: push(queue="second")) > 3
@@ -93,7 +93,7 @@ def test_a_long_error_is_shortened_at_once(is_alone):
 
 
 def test_level_12_refuses_a_long_error_as_before():
-    driver, _ = full(TRIALS_LEVEL)
+    driver, _ = full(LEVEL_OF_0_11)
     reports = [
         c.FailWithLongError(it.id, it.token, LONG_ERROR, None) for it in driver.claims(limit=3)
     ]

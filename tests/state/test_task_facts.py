@@ -3,7 +3,7 @@
 import pytest
 
 from nefia.api.task_facts import DROPPED_RESULT, NOT_BEGUN, Ending
-from nefia.base.feature_levels import LEVEL_OF_0_12, TRIALS_LEVEL
+from nefia.base.feature_levels import LEVEL_OF_0_11, LEVEL_OF_0_12
 from nefia.state import commands as c
 from nefia.state.queue.facts import ending_of, has_failed, schedule_of
 from nefia.state.queue.streaks import Streak
@@ -85,7 +85,7 @@ def test_a_success_by_hand_that_goes_marks_the_failures_of_all_schedules_with_it
 
 @pytest.mark.parametrize("via", ["upgrade", "restore"])
 def test_stored_tasks_get_their_facts(via):
-    driver = at_level(TRIALS_LEVEL)
+    driver = at_level(LEVEL_OF_0_11)
     dead = run(driver, None, b"11", key="acme@2027-01-11")
     run(driver, OWN_RESULT)
     redone = run(driver, FAILED_COMMAND, b"3")

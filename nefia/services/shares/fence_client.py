@@ -197,7 +197,7 @@ class FenceClient:
             if done.returncode == 0:
                 return
             await sleep(self._clock, RESTART_SECONDS)
-        raise OSError(f"{argv[0]} has failed")
+        raise OSError(f"{_command(self._name)[0]} has failed")
 
     def _dial(self) -> socket.socket | None:
         connection = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)

@@ -9,7 +9,7 @@ a deadline. A device can also have a *lifetime*: it expires unless its person's 
 from typing import Annotated
 
 from nefia.base.errors import InvalidArgument
-from nefia.base.feature_levels import TRIALS_LEVEL
+from nefia.base.feature_levels import LEVEL_OF_0_11
 from nefia.state import limits
 from nefia.state.commands.command import Command
 from nefia.state.levels import Since
@@ -118,7 +118,7 @@ class MovePerson(Command, frozen=True, tag=173):
 
     @property
     def needed_level(self) -> int:
-        return TRIALS_LEVEL if self.old.is_local else super().needed_level
+        return LEVEL_OF_0_11 if self.old.is_local else super().needed_level
 
     @property
     def weight(self) -> int:

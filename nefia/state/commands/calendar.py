@@ -1,6 +1,6 @@
 """The command that keeps the VPN's expiries on their dates (`state.tunnels.calendar`)."""
 
-from nefia.base.feature_levels import TRIALS_LEVEL
+from nefia.base.feature_levels import LEVEL_OF_0_11
 from nefia.state import limits
 from nefia.state.commands.command import Command
 from nefia.state.validation import between
@@ -10,7 +10,7 @@ class TellTime(Command, frozen=True, tag=176):
     """Tell the VPN the time of day. After an outage, that brings its expiries forward."""
 
     action = "tell_time"
-    level = TRIALS_LEVEL
+    level = LEVEL_OF_0_11
 
     utc_ms: int
     """The time on which a majority's clocks agree, or 0 if there is none."""

@@ -7,7 +7,7 @@ from typing import ClassVar, TypeAlias
 
 from nefia.api.hub.portal import Reason
 from nefia.base.errors import BY_CODE, InvalidArgument, NefiaError
-from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL, TRIALS_LEVEL
+from nefia.base.feature_levels import LEVEL_OF_0_11, SAFE_DEFAULTS_LEVEL
 from nefia.state import limits, validation
 from nefia.state.records.kv import KeyValue
 from nefia.state.records.record import (
@@ -239,7 +239,7 @@ class Request(Value, Record, frozen=True):
 
     def level_of_values(self) -> int:
         if isinstance(self.outcome, PushedOutcome):
-            return TRIALS_LEVEL
+            return LEVEL_OF_0_11
         if isinstance(self.outcome, TunnelOutcome):
             return self.outcome.peer.level_of_values()
         if isinstance(self.outcome, KvOutcome | KvRefusal):
@@ -247,7 +247,7 @@ class Request(Value, Record, frozen=True):
         if isinstance(self.outcome, AnswerOutcome | LeasesOutcome):
             return SAFE_DEFAULTS_LEVEL
         if isinstance(self.outcome, OvertakenOutcome | StoppingOutcome):
-            return TRIALS_LEVEL
+            return LEVEL_OF_0_11
         return max(4 if isinstance(self.delivery, str) else 0, Record.level_of_values(self))
 
     @property
