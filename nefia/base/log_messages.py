@@ -160,6 +160,7 @@ MESSAGES = {
     "snapshot_reinstated": "A snapshot that was set aside is intact, and is in use again.",
     "recheck_failed": "Could not recheck the files that were set aside as corrupt.",
     # Services.
+    "service_exec": "An operator runs a command as a service.",
     "service_waiting": "A service is waiting to start.",
     "service_starting": "A service is starting.",
     "service_ready": "A service is ready.",

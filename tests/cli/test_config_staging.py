@@ -3,6 +3,7 @@
 import shutil
 
 import pytest
+from msgspec.structs import replace
 
 from nefia.base.errors import InvalidArgument, InvalidConfiguration
 from tests.cli.builds import SCRIPT, Build, write
@@ -25,7 +26,7 @@ def test_the_bundle_is_that_of_a_copy_and_the_live_files_stay(build):
     shutil.rmtree(build.live)
     shutil.copytree(build.dist, build.live)
     build.live.chmod(0o755)
-    assert staged == build.present()
+    assert staged == replace(build.present(), built=(str(build.live),))
 
 
 @pytest.mark.release

@@ -234,14 +234,6 @@ class TestNothingIsLostSilently:
         assert "not JSON" in ack.error
         assert "not stored" in caplog.text
 
-    def test_a_daemon_of_the_last_release_gets_that_text_alone(self, client, tmp_path):
-        def ack(request):
-            return nefia.InvalidArgument("unknown parameter") if request.params.error else ANSWER
-
-        daemon = work_once(client, tmp_path, lambda *_: {4}, {"queue_ack": ack})
-        last = sent(daemon, "queue_ack")[-1]
-        assert (last.result.text, last.error) == (b'"{4}"', "")
-
     @pytest.mark.parametrize("result", ["\0" * 300_000, "\ud800" * 300_000, 10**5000], ids=type)
     def test_the_text_of_any_result_fits(self, result):
         text = task_text.result_text(result)

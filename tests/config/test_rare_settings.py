@@ -184,4 +184,4 @@ def test_nothing_is_remembered_of_a_tree_that_cannot_be_read(tmp_path, monkeypat
         raise PermissionError
 
     monkeypatch.setattr(stamps, "_statuses", refuse)
-    assert stamps._stamp_of([str(tmp_path)]) is None
+    assert stamps.stamp_of_trees([str(tmp_path)]) is None

@@ -149,8 +149,8 @@ def test_a_lost_answer_or_a_failing_service_is_reported(tmp_path_factory, action
     (state_dir := member.directory / "state").mkdir(mode=0o700)
     answers = {"status": {"cluster_id": "c"}, action: OutcomeUnknown("the daemon broke off")}
     checked = {"version": 1, "changes": {}, "unreachable": []}
-    app = {"name": "app", "wanted": True, "state": "waiting", "failures": 1, "error": "exit code 1"}
-    usual = {"config_check": checked, "service_list": {"node_id": "node-1", "services": [app]}}
+    failed = {"version": 1, "state": "failed", "services": ["app"], "error": "app: exit code 1"}
+    usual = {"config_check": checked, "config_trials": {"trials": [failed]}}
     usual["config_push"] = {"version": 1, "installed": ["node-1"], "behind": {}}
     usual["config_push"]["services"] = ["app"]
     with FakeDaemon(state_dir, **usual | answers):

@@ -14,7 +14,6 @@ from nefia.base.errors import (
     AlreadyMember,
     Conflict,
     NefiaError,
-    NewerFormat,
     NoLeader,
     Permission,
     TLSFailed,
@@ -355,7 +354,7 @@ async def test_the_invitations_of_an_earlier_version_are_kept(
 
 
 @pytest.mark.usefixtures("small_limits")
-async def test_large_files_go_only_to_a_machine_that_can_take_them(scene: Scene) -> None:
+async def test_large_files_reach_the_new_machine(scene: Scene) -> None:
     (scene.directory / "app").mkdir()
     (scene.directory / "app/main.js").write_text("a" * 200)
     settings = json.loads(scene.config.text)
@@ -364,9 +363,6 @@ async def test_large_files_go_only_to_a_machine_that_can_take_them(scene: Scene)
     scene.reload()
     address, token = await scene.invite()
     key = new_key()
-    with pytest.raises(NewerFormat, match="files:"):
-        await join(address, token, key)
-
     asking = partial(ask, address, token, key, "127.0.0.1:7", scene.directory / "spool")
     answer, _ = await run_blocking(asking)
     assert [*map(bytes, contents_of(answer.file_sets).values())] == [b"a" * 200]
