@@ -79,7 +79,8 @@ def configured(tmp_path_factory) -> Path:
 
 def preview(path: Path, answer):
     answers = {"status": {"cluster_id": "c"}, "config_check": {}, "provider_preview": answer}
+    answers["config_trials"] = {"trials": []}
     answers["lifetime_preview"] = {"devices": "pc, phone", "count": 2, "are_bound": True}
     with FakeDaemon(path.parent / "state", **answers) as fake:
         result = run("--config", str(path), "config", "push", "--dry-run")
-    return result.output, fake.requests
+    return result.output, [each for each in fake.requests if each.action != "config_trials"]

@@ -32,6 +32,7 @@ def test_every_command_has_a_section_with_all_its_options():
     _, *parts = re.split(r"(?m)^##+ (.*)$", PAGE.read_text(encoding="utf-8"))
     sections = dict(zip(parts[::2], parts[1::2], strict=True))
     common = sections.pop("Common options")
+    del sections["Exit codes"]
     contexts = [*offered(click.Context(root, info_name="nefia"))]
     assert sorted(sections) == sorted(context.command_path for context in contexts)
     for context in contexts:

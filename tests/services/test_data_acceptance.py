@@ -13,6 +13,7 @@ from attrs import evolve
 from nefia.api.remarks.causes import FailedCheck
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import NoLeader, NotMember, PeerUnreachable, Permission
+from nefia.base.feature_levels import NEWEST_LEVEL
 from nefia.config.data_places import Place, layout_of, places_by_service
 from nefia.net.call import UnknownCall
 from nefia.raft.timing import first_of_next_epoch
@@ -45,20 +46,24 @@ class Node:
     """What `Acceptance` and `DataKeeper` use of a node."""
 
     def __init__(self, name, site):
+        self._site = site
+        self._handlers = {}
         self.node_id = name
         self.leader_id = "n1"
         self.may_lead = True
         self.term = 1
         self.machine = site.driver.machine
         self.configuration = SimpleNamespace(ids=set(NAMES), voters=NAMES)
-        self.replica = SimpleNamespace(until=self._until)
+        self.replica = SimpleNamespace(until=self._until, feature_level=NEWEST_LEVEL)
         self.calls = SimpleNamespace(serve=self._serve, ask=self._ask)
         self.placement_requests = SimpleNamespace(
             commit_unless=site.commit_unless, forgive=AsyncMock()
         )
         self.history = SimpleNamespace(record=site.record)
         self.states = {}
-        self.services = SimpleNamespace(status=self._status)
+        self.services = SimpleNamespace(
+            status=self._status, end_saving=AsyncMock(), saving_obstacle=lambda *_: ""
+        )
         self.member_health = SimpleNamespace(
             placement=SimpleNamespace(stopped=site.stopped),
             own=SimpleNamespace(services=()),
@@ -70,8 +75,6 @@ class Node:
         self.drift_monitor = SimpleNamespace(other_files_on=AsyncMock(return_value=[]))
         self.disk = Directories(site.share)
         self.keeper = DataKeeper(self, TrioNodeClock(), self.disk)
-        self._site = site
-        self._handlers = {}
         self.acceptance = Acceptance(self, TrioNodeClock(), self.keeper)
 
     @property

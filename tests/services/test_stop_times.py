@@ -158,6 +158,8 @@ async def test_nor_is_a_lost_lease(tmp_path):
         await start(guard, config, tmp_path)
         guard.end("the lease is lost")
         await over(guard)
+        assert list(guard.saving.names) == ["db"]
+        await guard.saving.forbid(["db"])
         assert guard.remarks() == []
 
 

@@ -53,6 +53,7 @@ async def started(kind: type[ExternalService], config, *others) -> ExternalServi
 
     units = SimpleNamespace(prepare=prepare)
     guard = SimpleNamespace(started={}, services={}, ask=nothing, send=id, units=units)
+    guard.shares = SimpleNamespace(claim=nothing)
     guard.now = trio.current_time
     guard.applied_files = dict
     guard.configured = [config, *others]

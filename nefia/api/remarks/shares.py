@@ -48,7 +48,8 @@ class ShareNotDiscarded(Fault, tag="share_not_discarded"):
     headline = "a former leader cannot discard its writes to a share"
     says = "the pending writes to {paths} could not be discarded, so NFS is blocked here: {error}"
     step = (
-        "reboot this machine. Do not remove nefia's nftables tables, which hold those writes back"
+        "wait a minute for the next attempt. If this lasts, reboot this machine. Leave nefia's "
+        "nftables tables in place, since they hold those writes back"
     )
     paths: tuple[str, ...]
     """The shares' mount points."""
