@@ -47,6 +47,7 @@ from nefia.state.records import (
     TaskState,
     TunnelPeer,
 )
+from nefia.state.records.trials import ServiceChange
 from nefia.state.restore import Step, steps
 from tests.state.crafted import CRAFTED, SOUND
 from tests.state.wire_records import DNS, POLICY
@@ -126,7 +127,11 @@ IDENTITIES = Identity("https://id", "7"), Identity.local("a"), Identity("", "\n"
 ONLY: dict[str, Sequence[Any]] = {
     **dict.fromkeys(("allowed_ips", "networks", "reserved", "reusable"), NETWORKS),
     **dict.fromkeys(("hash", "by"), ("0" * 64, "1" * 64, "")),
-    **dict.fromkeys(("services", "migrating", "stopped"), ((), ("a",), ("a", "b"), ("\n",))),
+    **dict.fromkeys(
+        ("services", "migrating", "stopped", "dependants", "recovered"),
+        ((), ("a",), ("a", "b"), ("\n",)),
+    ),
+    "same_code_in": ((), (1,), (1, 2), (-1,)),
     "client": CLIENTS,
     "vpn": (None, "keep", "fill"),
     "last_rights": (None, *(LastRights(1, "a", it, it, False, True, True) for it in IDENTITIES)),
@@ -165,6 +170,9 @@ class Choices:
             return tuple([self.value("id", str) for _ in range(self.of((1, 2, 3, 0)))])
         if name in ACCESS_PARTS:
             return self.of(ACCESS_PARTS[name])
+        if "ServiceChange" in str(kind):
+            changes = tuple([self.part(ServiceChange) for _ in range(self.of((1, 2, 0)))])
+            return changes if self.of((True, True, False)) or "None" not in str(kind) else None
         if name in ("steps", "changes", "reports"):
             kinds = get_args(get_args(kind)[0])
             return tuple([self.part(self.of(kinds)) for _ in range(self.of((2, 1, 3, 0)))])

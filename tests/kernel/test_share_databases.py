@@ -45,6 +45,7 @@ cd {NAS}/redis/appendonlydir && redis-check-aof appendonly.aof.manifest
 innochecksum {NAS}/mysql/d/t.ibd
 /usr/lib/postgresql/15/bin/pg_controldata {NAS}/postgresql/15/main | grep 'state: *shut down'
 """
+COPY_SECONDS = 600
 WRITES_PER_ROUND = 10_000
 WRITE_PAUSE_SECONDS = 0.3
 
@@ -56,6 +57,7 @@ def move_to_the_share(machine):
     machine.host.shell(
         re.sub(r" \S*mosquitto\S*", "", block),
         "printf 'appendonly yes\\nappendfsync always\\n' >> /etc/redis/redis.conf",
+        seconds=COPY_SECONDS,
     )
 
 

@@ -62,18 +62,18 @@ class Host(Opened):
         """
         return ("nsenter", f"--target={self.pid}", "--net", "--mount")
 
-    def run(self, *argv: str, check: bool = True) -> str:
+    def run(self, *argv: str, check: bool = True, seconds: float = ADD_SECONDS) -> str:
         """Return the command's output. With `check`, a failure raises AssertionError."""
         done = subprocess.run(
-            (*self.prefix, *argv), capture_output=True, text=True, timeout=ADD_SECONDS, check=False
+            (*self.prefix, *argv), capture_output=True, text=True, timeout=seconds, check=False
         )
         if check and done.returncode:
             raise AssertionError(f"{' '.join(argv)}: {done.stdout}{done.stderr}")
         return done.stdout
 
-    def shell(self, *lines: str) -> str:
+    def shell(self, *lines: str, seconds: float = ADD_SECONDS) -> str:
         """Run the lines until one fails, and return their output."""
-        return self.run("sh", "-ec", "\n".join(lines))
+        return self.run("sh", "-ec", "\n".join(lines), seconds=seconds)
 
     def start(self, *argv: str) -> subprocess.Popen[str]:
         """Start a command whose input and output are pipes. They are closed with the host."""
