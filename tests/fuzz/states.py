@@ -128,7 +128,7 @@ ONLY: dict[str, Sequence[Any]] = {
     **dict.fromkeys(("allowed_ips", "networks", "reserved", "reusable"), NETWORKS),
     **dict.fromkeys(("hash", "by"), ("0" * 64, "1" * 64, "")),
     **dict.fromkeys(
-        ("services", "migrating", "stopped", "dependants", "recovered"),
+        ("services", "migrating", "stopped", "dependants", "recovered", "private_files"),
         ((), ("a",), ("a", "b"), ("\n",)),
     ),
     "same_code_in": ((), (1,), (1, 2), (-1,)),
@@ -170,9 +170,6 @@ class Choices:
             return tuple([self.value("id", str) for _ in range(self.of((1, 2, 3, 0)))])
         if name in ACCESS_PARTS:
             return self.of(ACCESS_PARTS[name])
-        if "ServiceChange" in str(kind):
-            changes = tuple([self.part(ServiceChange) for _ in range(self.of((1, 2, 0)))])
-            return changes if self.of((True, True, False)) or "None" not in str(kind) else None
         if name in ("steps", "changes", "reports"):
             kinds = get_args(get_args(kind)[0])
             return tuple([self.part(self.of(kinds)) for _ in range(self.of((2, 1, 3, 0)))])
@@ -195,7 +192,14 @@ class Choices:
 
     def part[P: msgspec.Struct](self, kind: type[P]) -> P:
         fields = msgspec.structs.fields(kind)
-        return kind(**{field.name: self.value(field.name, field.type) for field in fields})
+        return kind(**{field.name: self._field(field.name, field.type) for field in fields})
+
+    def _field(self, name: str, kind: Any) -> Any:
+        if "ServiceChange" not in str(kind):
+            return self.value(name, kind)
+        if "None" in str(kind) and self.of((False, False, True)):
+            return None
+        return tuple([self.part(ServiceChange) for _ in range(self.of((1, 2, 0)))])
 
 
 KINDS = tuple(sorted(commands.COMMAND_KINDS, key=lambda kind: kind.__name__))
