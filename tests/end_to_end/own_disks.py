@@ -54,7 +54,8 @@ class OwnDisk(Daemon):
 
     def tree(self, name: str) -> dict[str, str]:
         files = (path for path in (self.disk / name).rglob("*") if path.is_file())
-        return {path.name: path.read_text() for path in files}
+        # Each server compiles its own bytecode.
+        return {path.name: path.read_text() for path in files if path.suffix != ".pyc"}
 
     def versions(self) -> list[str]:
         """Return the names of the kept versions, newest first."""
