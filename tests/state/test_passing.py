@@ -1,12 +1,15 @@
 """The cluster remembers the last version with which each service has passed."""
 
+from base64 import b64decode
 from random import Random
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
 from nefia.state.cluster import passing
 from nefia.state.cluster.passing import Step
+from nefia.state.cluster.statements import decode_submission, encode_submission
 from nefia.state.commands import BeginTrial, EndTrial, NoteMigration, NotePreparation
 from nefia.state.machine import Machine
 from nefia.state.migrations.trials import KEPT_TRIALS
@@ -313,3 +316,12 @@ def test_random_pushes_go_back_only_to_what_has_passed(seed):
             continue  # The next push cuts the trial short.
         judge()
         assert bool(site.trials.failures) == (not all(map(works, NAMES)))
+
+
+def test_a_submission_without_new_fields_has_the_shape_that_0_11_0_reads():
+    fallback = Fallback(to=1, signed_s=5, digest=bytes(32), signature=bytes(64))
+    command = BeginTrial(2, 5, bytes(32), bytes(64), services=("web",), fallback=fallback)
+    fields = msgspec.msgpack.decode(b64decode(encode_submission(command)))
+    assert len(fields) == 10
+    assert len(fields[6]) == 4
+    assert decode_submission(encode_submission(command)) == command

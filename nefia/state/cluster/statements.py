@@ -13,6 +13,7 @@ import msgspec
 
 from nefia.base.errors import InvalidArgument
 from nefia.state.commands import BeginTrial, PutStatement
+from nefia.state.levels import trimmed
 from nefia.state.records import Outcome, Refusal, Statement, TimeOutcome
 from nefia.state.tables import Table
 
@@ -47,8 +48,8 @@ class StatementTable(Table[str, Statement]):
 
 
 def encode_submission(command: Submission) -> str:
-    """Return the command as text, for an admin request or a file."""
-    return b64encode(msgspec.msgpack.encode(command)).decode()
+    """Return the command as text, for an admin request or a file. An older leader can read it."""
+    return b64encode(msgspec.msgpack.encode(trimmed(command))).decode()
 
 
 def decode_submission(text: str) -> Submission:
