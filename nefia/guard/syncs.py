@@ -100,7 +100,8 @@ class Syncs:
             sync = self._syncs.get(share)
             if sync and sync.has_command:
                 sync.is_outdated = True
-            else:
+            elif sync is None or sync.phase is not _Phase.FAILED:
+                # The kernel reports a lost write only once, so a failure stays until it is told.
                 self._spawn(share)
 
     def ask(self, seq: int, share: Share) -> None:

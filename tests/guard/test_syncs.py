@@ -136,6 +136,15 @@ def test_what_on_demote_writes_is_synced_too():
     assert len(scene.syncs) == 2
 
 
+def test_the_sync_after_on_demote_hides_no_failure_of_the_first():
+    scene = Scene(database=Plan(after=(Run(("on_demote",), is_hook=True),), shares=(NAS,)))
+    scene.end(scene.stop(), "No space left on device")
+    scene.end(next(each for each in scene.of(Spawn) if each.is_hook))
+    scene.pass_time(1)
+    scene.ask(7)
+    assert Answered(7, "No space left on device") in scene.said
+
+
 @pytest.mark.parametrize("hangs", [False, True])
 def test_after_a_lost_lease_an_unmount_waits_briefly_for_the_sync(hangs):
     scene = Scene(volume=VOLUME, database=DATABASE)

@@ -13,7 +13,6 @@ from attrs import evolve
 from nefia.api.remarks.causes import FailedCheck
 from nefia.base.clock import TrioNodeClock
 from nefia.base.errors import NoLeader, NotMember, PeerUnreachable, Permission
-from nefia.base.feature_levels import NEWEST_LEVEL
 from nefia.config.data_places import Place, layout_of, places_by_service
 from nefia.net.call import UnknownCall
 from nefia.raft.timing import first_of_next_epoch
@@ -54,8 +53,8 @@ class Node:
         self.term = 1
         self.machine = site.driver.machine
         self.configuration = SimpleNamespace(ids=set(NAMES), voters=NAMES)
-        self.replica = SimpleNamespace(until=self._until, feature_level=NEWEST_LEVEL)
-        self.calls = SimpleNamespace(serve=self._serve, ask=self._ask)
+        self.replica = SimpleNamespace(until=self._until)
+        self.calls = SimpleNamespace(serve=self._serve, ask=self._ask, knows=lambda *_: True)
         self.placement_requests = SimpleNamespace(
             commit_unless=site.commit_unless, forgive=AsyncMock()
         )

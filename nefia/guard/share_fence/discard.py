@@ -107,13 +107,17 @@ class OpenShare:
         return _dying() - self._dying_before
 
 
-def empty_cache(share: OpenShare) -> None:
-    """Fail the mount's requests until the killed processes are gone, and a sync finds nothing."""
+def empty_cache(share: OpenShare, *others: OpenShare) -> None:
+    """Fail the mount's requests until the killed processes are gone, and a sync finds nothing.
+
+    `others` are the other held shares. A killed process may hang on any of them.
+    """
     give_up_at = time.monotonic() + DISCARD_SECONDS
     dying = share.dying()
     sync = threading.Thread()
     while time.monotonic() < give_up_at:
-        share.fail_requests()
+        for each in (share, *others):
+            each.fail_requests()
         time.sleep(FORCE_SECONDS)
         if sync.is_alive():
             continue

@@ -262,8 +262,10 @@ class ShareFence:
     async def _release(self, share: Share) -> None:
         for held in [each for each in self._record.held if each.share == share]:
             if opened := self._open.pop(held, None):
-                # After a lazy unmount, only this writes the mount's cache out.
-                await _in_time(opened.close)
+                # After a lazy unmount, only this writes the mount's cache out. A discard must not
+                # begin meanwhile, since it would find the share held but no longer open.
+                with trio.CancelScope(shield=True):
+                    await _in_time(opened.close)
             self._record.held.remove(held)
         await self._update_gate()
         self._save()
@@ -306,7 +308,8 @@ class ShareFence:
         await self._update_gate()
         for held in self._record.held:
             if held in self._open:
-                await trio.to_thread.run_sync(discard.empty_cache, self._open[held])
+                others = [share for key, share in self._open.items() if key != held]
+                await trio.to_thread.run_sync(discard.empty_cache, self._open[held], *others)
             else:
                 raise OSError(f"{held.share.mount_point} was unmounted lazily, or is hidden")
         await trio.to_thread.run_sync(discard.empty_sockets, self._gated)

@@ -72,7 +72,7 @@ class HolderSaving:
             await self._answer(holder, request)
         elif holder not in node.member_health.connected():
             raise Conflict(f"{holder} does not answer")
-        elif node.replica.feature_level >= END_SAVING.level:
+        elif node.calls.knows(holder, END_SAVING):  # With 0.11.0, nothing saves.
             await node.calls.ask(holder, END_SAVING, request, _limit_of(request) + ANSWER_SECONDS)
 
     async def _answer(self, _peer: str, request: EndSaving) -> SavingEnded:
