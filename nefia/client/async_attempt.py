@@ -32,16 +32,19 @@ class AsyncAttempt:
             self._end_now()
 
     async def run(self, work: Coroutine[Any, Any, object], time_limit: float) -> object:
-        """Return the result of `work` once its threads have ended. Raises whatever it raises.
+        """Return the result of `work`, or raise its error once its threads have ended.
 
-        If the worker itself is cancelled, this does not wait for the threads.
+        A task that has succeeded has no next attempt, so nothing waits for its threads. Nor does a
+        worker that is itself cancelled.
         """
         try:
             result = await self._within_limit(work, time_limit)
         except Exception:
             await self._await_threads()
             raise
-        await self._await_threads()
+        if self._is_cancelled:  # It has caught that, and the task may come again.
+            await self._await_threads()
+        self._calls = set()
         return result
 
     async def _within_limit(self, work: Coroutine[Any, Any, object], time_limit: float) -> object:
@@ -59,8 +62,10 @@ class AsyncAttempt:
         self._end_now = end_now
 
     async def _await_threads(self) -> None:
-        while calls := self._calls.copy():  # The threads remove their calls.
-            await self._await_end(calls.pop())
+        """Later calls do not count, since a background task of `do` may make them for ever."""
+        for call in self._calls.copy():  # The threads remove their calls.
+            await self._await_end(call)
+        self._calls = set()
 
     async def _await_end(self, call: Future[None]) -> None:
         ended = self._loop.event()

@@ -142,3 +142,24 @@ def test_a_thread_that_hangs_ends_the_process_of_a_declared_worker(daemon, libra
     )
     assert ended.returncode == 1
     assert "task 1 still runs" in ended.stderr
+
+
+def test_a_background_task_that_do_has_started_holds_up_no_success(daemon):
+    may_return = threading.Event()
+    background = []
+
+    async def do(task, lease):
+        worker.stop()
+        background.append(asyncio.create_task(asyncio.to_thread(may_return.wait)))
+        await asyncio.sleep(0)
+
+    async def main():
+        try:
+            await asyncio.wait_for(worker.run(), 20)
+        finally:
+            may_return.set()
+
+    daemon.push([1])
+    worker = nefia.AsyncWorker(daemon.client, "", do)
+    asyncio.run(main())
+    assert daemon.states() == [("done", 1)]

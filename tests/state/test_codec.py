@@ -184,7 +184,7 @@ COMMAND_EXAMPLES: tuple[c.Command, ...] = (
     c.PutValueInSlot("a/b", "1042", 7, 3, "5e", 2),
     c.DeleteValueInSlot("a/b", 7, 3, "5e", 2),
     c.PushInSlot((TASK,), "5e", 2),
-    c.AckWithEnding("7", 9, b"1", Ending.FAILED),
+    c.AckWithEnding("7", 9, b"1", Ending.FAILED, "no JSON"),
     c.FailWithEnding("7", 9, "stopped", 0, Ending.UNKNOWN),
     c.SetKeyLifetime("mail", 60_000),
     c.PushByTask((TASK,), "7", 9),

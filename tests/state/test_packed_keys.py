@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from nefia.api.task_facts import Ending
 from nefia.base.feature_levels import LEVEL_OF_0_11, LEVEL_OF_0_12
 from nefia.state import commands as c
 from nefia.state.queue import expiry
@@ -100,6 +101,16 @@ def test_a_queue_chooses_a_lifetime_for_its_later_keys(fate):
     driver.wait(MINUTE_MS)
     assert is_held(driver, "earlier")
     assert not is_held(driver, "later")
+
+
+def test_the_key_of_a_failed_command_never_stands_for_a_success():
+    driver = at_level(LEVEL_OF_0_12)
+    driver.do(c.SetRetention(MINUTE_MS, MINUTE_MS))
+    driver.do(c.SetKeyLifetime("default", 5 * MINUTE_MS))
+    run(driver, b'{"exit_code":1,"output":"","omitted_bytes":0}', key="backup")
+    driver.wait(4 * MINUTE_MS)
+    [kept] = driver.machine.list_tasks()[0]
+    assert kept.ending is Ending.FAILED
 
 
 def test_a_run_and_an_event_keep_their_keys_for_a_day():

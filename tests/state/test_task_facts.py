@@ -68,6 +68,14 @@ def test_a_stated_ending_counts_whatever_the_texts_say(driver):
     assert not has_failed(done)
 
 
+def test_an_ack_keeps_its_ending_beside_a_substitute_for_its_result(driver):
+    driver.push()
+    task = driver.claim()
+    done = driver.task(c.AckWithEnding(task.id, task.token, b'"text"', Ending.FAILED, "too large"))
+    assert has_failed(done)
+    assert done.error == "too large"
+
+
 def test_a_lease_that_runs_out_is_unknown_until_a_retry(driver):
     driver.push(max_attempts=1)
     task = driver.claim()

@@ -131,10 +131,10 @@ def _exchanged(views: Views, _: object, outcome: ExchangeOutcome) -> api.Exchang
 
 
 def _ack(ack: api.QueueAck | api.Report, level: int) -> AckTask:
+    if ack.ending and level >= AckWithEnding.level:
+        return AckWithEnding(ack.id, ack.token, ack.result.text, Ending(ack.ending), ack.error)
     if ack.error:
         return AckWithSubstitute(ack.id, ack.token, ack.result.text, ack.error)
-    if ack.ending and level >= AckWithEnding.level:
-        return AckWithEnding(ack.id, ack.token, ack.result.text, Ending(ack.ending))
     kind = AckWithLongResult if len(ack.result.text) > SHORT_TEXT_BYTES else AckTask
     return kind(ack.id, ack.token, ack.result.text)
 

@@ -399,14 +399,21 @@ class AckWithEnding(AckTask, frozen=True, tag=59):
     """An ack that says how the work has ended. That of any other ack is derived from its result."""
 
     level = 13
-    may_differ = frozenset({"ending"})
+    may_differ = frozenset({"ending", "error"})
 
     ending: Ending
+    error: str = ""
+    """As in `AckWithSubstitute`."""
 
     def check(self) -> None:
         super().check()
+        text_bytes("error", self.error, limits.MAX_ERROR_BYTES)
         if self.ending in (Ending.NONE, Ending.NOT_BEGUN):
             raise InvalidArgument(f'A task that is done cannot have the ending "{self.ending}".')
+
+    @property
+    def error_text(self) -> str:
+        return self.error
 
 
 class FailTask(Command, frozen=True, tag=9):
@@ -505,7 +512,7 @@ class Exchange(Command, frozen=True, tag=56):
             report.check()
             if isinstance(report, AckTask):
                 size_bytes += len(report.result)
-            if isinstance(report, FailTask | AckWithSubstitute):
+            if isinstance(report, FailTask | AckWithSubstitute | AckWithEnding):
                 size_bytes += len(report.error.encode())
         at_most("reports", size_bytes, limits.MAX_PUSH_BYTES)
         if self.claim:

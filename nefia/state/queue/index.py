@@ -16,6 +16,7 @@ from typing import TypeAlias
 
 from sortedcontainers import SortedList
 
+from nefia.api.task_facts import Ending
 from nefia.state import footprint
 from nefia.state.commands import DEFAULT_QUEUE, NO_HOST, OWN_QUEUE_PREFIX, NewTask
 from nefia.state.queue.facts import is_scheduled
@@ -84,9 +85,9 @@ Group: TypeAlias = tuple[str, str, int, int, int]
 
 
 def stays_for_its_key(finished: Task) -> bool:
-    """Tell whether a task stays for at least a day. A done task's shorter key is spent instead."""
+    """Tell whether a task stays for at least a day. A success's shorter key is spent instead."""
     return finished.key != "" and not (
-        finished.key_lifetime_ms and finished.state is TaskState.DONE
+        finished.key_lifetime_ms and finished.ending is Ending.SUCCEEDED
     )
 
 
