@@ -110,7 +110,8 @@ class Switch:
         """Wait for the workers, unless a service that the push may cure stays down."""
         while self._stage is Stage.FINISHING_JOBS:
             services = self._services
-            if any(map(_stays_down, services)) or not any(it.may_have_jobs for it in services):
+            is_any_down = any(_stays_down(it, it.name in self._have_run) for it in services)
+            if is_any_down or not any(it.may_have_jobs for it in services):
                 return
             await self._supervisor.until_changed()
 
@@ -179,13 +180,13 @@ class Switch:
         return ""
 
 
-def _stays_down(each: Supervised) -> bool:
+def _stays_down(each: Supervised, may_restart: bool) -> bool:
     """Return whether a service is down, and one restart has not brought it back.
 
-    A service that has never run on the old files is not started on them any more.
+    A service that had not run when the switch began is not started on the old files any more.
     """
     if each.is_worker or not (each.is_wanted and each.is_vital):
         return False
     if each.has_run:
-        return each.has_failed and each.failures > 1
+        return each.has_failed and (each.failures > 1 or not may_restart)
     return each.has_failed or each.phase is not Phase.STARTING

@@ -126,3 +126,6 @@ def test_it_runs_again_for_all_that_it_can_be_told_from(runs, tmp_path):
     assert has_run(env=(("LIB", "/srv/lib/y"),))
     assert has_run(directory="/srv")
     assert has_run(directory="/srv", other=b"two")
+    for directory in ("/srv/other", "/srv/other/api"):  # Another service brings that directory.
+        assert has_run(directory=directory)
+        assert has_run(directory=directory, other=b"two")

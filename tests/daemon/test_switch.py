@@ -61,6 +61,17 @@ async def test_the_old_version_serves_on_its_files_until_the_jobs_have_ended():
         assert app.stub(leader, "dns").life is dns
 
 
+async def test_an_upload_that_is_stored_during_the_wait_stays():
+    async with application() as (app, leader, standby), trio.open_nursery() as nursery:
+        app.begin_job(20)
+        results = await begin_push(nursery, app, standby, "good 3")
+        upload = leader.directory / "app" / "upload.jpg"
+        upload.write_text("good 3")
+        await trio.sleep(35)
+        assert [each.exit_code for each in results] == [0]
+        assert upload.exists()
+
+
 async def test_without_the_switch_the_services_read_files_of_two_versions(monkeypatch):
     async def none(*_):
         return set()

@@ -119,8 +119,8 @@ def test_a_command_of_0_9_0_is_never_confined_unasked(workdir, orders):
             at_leisure((each.disk / each.node_id / FILE_NAME).exists, "it has made its record")
 
         second.release = None
-        assert "services[0].data" in second.refused("config", "check")
         second.stop()
+        assert "services[0].data" in second.refused("config", "check")
         assert "services[0].data" in second.refused("daemon")
         second.release = LAST
         second.start()

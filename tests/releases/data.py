@@ -24,6 +24,7 @@ ALL_BYTES = 1 << 30
 TRANSIENT = frozenset(
     {"no_daemon", "no_leader", "no_quorum", "not_leader", "overloaded", "shutting_down", "timeout"}
 )
+NEW_TASK_FIELDS = ("schedule", "ending")
 _INSTANT = re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+Z")
 
 
@@ -100,11 +101,21 @@ def without_instants(value):
     return json.loads(_INSTANT.sub("instant", json.dumps(value)))
 
 
+def as_released(value):
+    """Return an answer without the fields that tasks have gained since the last release."""
+
+    def strip(fields):
+        is_task = "max_attempts" in fields
+        return {key: it for key, it in fields.items() if not (is_task and key in NEW_TASK_FIELDS)}
+
+    return json.loads(json.dumps(without_instants(value)), object_hook=strip)
+
+
 def check_listings(daemon, expected):
     """The daemon lists the release's sessions, tasks and keys, besides an uncommitted tail's."""
     tasks = [task for task in all_tasks(daemon) if task["queue"] not in TAIL_QUEUES]
     sessions = daemon.call("session_list", consistency="local")["sessions"]
-    assert without_instants(tasks) == without_instants(expected["tasks"])
+    assert as_released(tasks) == as_released(expected["tasks"])
     assert without_instants(sessions) == without_instants(expected["sessions"])
     if "keys" in expected:
         assert answer_to(daemon, "kv_list", {}) == expected["keys"]
@@ -126,7 +137,7 @@ def check_requests(leader, expected):
     """Every request that is repeated under its id gets the answer that the release gave."""
     for request in expected["requests"]:
         answer = answer_to(leader, request["action"], request["params"])
-        assert without_instants(answer) == without_instants(request["answer"]), (request, answer)
+        assert as_released(answer) == as_released(request["answer"]), (request, answer)
 
 
 def check_tokens(leader, expected):

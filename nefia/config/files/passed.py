@@ -33,7 +33,9 @@ def fingerprint(files: FileSet, sets: Sequence[FileSet], extra: Mapping[Path, Fi
     below = f"{files.directory.removesuffix('/')}/" if files.directory else None
 
     def is_seen(path: str) -> bool:
-        return path in mentions or bool(below and path.startswith(below))
+        if path in mentions:
+            return True
+        return below is not None and (path.startswith(below) or below.startswith(f"{path}/"))
 
     seen = [each for each in sets if each.service == files.service or any(map(is_seen, each.paths))]
     facts = [

@@ -64,6 +64,7 @@ class Installation:
         self._now_s = now_s
         self._is_leader = is_leader
         self._staged: _Staged | None = None
+        self._first_found: set[str] | None = None
 
     def stage(self) -> None:
         """Write the files under hidden names, unless they are invalid here.
@@ -94,7 +95,7 @@ class Installation:
         if plan.file_sets:
             with ExitStack() as undo:
                 undo.callback(self.discard)
-                deletable = tuple(found.keys() - entries_of(plan.file_sets).keys())
+                deletable = self._deletable(plan, found)
                 self._staged.sets = writer.stage(
                     config, self._history.cluster_id, self._statement, self._data, deletable
                 )
@@ -102,6 +103,16 @@ class Installation:
         if text != current_text(config):  # The validators take their time.
             self.discard()
             raise Conflict(f"{config.path} was edited during the installation")
+
+    def _deletable(self, plan: PushPlan, found: dict[str, Entry]) -> tuple[str, ...]:
+        """Return the paths that the writer may delete. It leaves any other file where it is.
+
+        A service may store an upload while the leader waits for jobs. No review has seen that
+        file, so a push deletes only what was there at its first look. A rollback has `Uploads`.
+        """
+        if self._first_found is None or plan.is_rollback:
+            self._first_found = {*found}
+        return tuple((found.keys() & self._first_found) - entries_of(plan.file_sets).keys())
 
     def _note_changes(
         self, plan: PushPlan, found: dict[str, Entry], writes: Iterable[Path]

@@ -25,6 +25,8 @@ from nefia.provisioning.push.bundles import Bundles
 from nefia.services.guarded.external_service import STARTS
 from nefia.services.tenure import TenureManager
 
+REFUSAL_SECONDS = 600.0
+"""The pause before a leader stops its services again for files that it could not rename."""
 JOBS_SECONDS = 3.0
 STOP_SECONDS = 20.0
 """How long the staged files wait for the workers' jobs, and for the stop of the other services.
@@ -48,6 +50,7 @@ class Installer:
         self._is_lengthy = False
         self._refusals: dict[Version, NefiaError] = {}
         """The last version whose files could not be renamed after the services had stopped."""
+        self._refused_at = 0.0
 
     @property
     def is_waiting(self) -> bool:
@@ -66,7 +69,8 @@ class Installer:
         Return False, with nothing changed, if `superseded` returns while the workers have jobs.
         """
         refusal = self._refusals.get(installation.version)
-        if refusal and self._node.services.is_serving:
+        is_recent = self._outside.clock.now() < self._refused_at + REFUSAL_SECONDS
+        if refusal and is_recent and self._node.services.is_serving:
             raise refusal  # Each further attempt would stop the services again.
         self._is_lengthy = False
         await self._on_disk(installation.stage)
@@ -140,6 +144,7 @@ class Installer:
         except NefiaError as error:
             if is_any_stopped and error.changed is False:
                 self._refusals = {installation.version: error}
+                self._refused_at = self._outside.clock.now()
             raise
 
     async def _begin_long_wait(self, installation: Installation) -> None:
