@@ -146,6 +146,7 @@ async def test_the_cure_of_a_stopped_service_is_not_judged_by_its_old_failures()
 # Which time counts.
 
 
+@pytest.mark.release
 async def test_the_cluster_clock_may_be_set_forward_during_a_trial():
     async with deployments() as site:
         leader, standby, _ = site.members
@@ -232,6 +233,7 @@ async def test_a_dependant_whose_check_fails_beside_the_ready_service_fails_the_
 # The way back.
 
 
+@pytest.mark.release
 async def test_the_way_back_keeps_a_changed_variable():
     async with deployments(web={"env": {"TOKEN": "leaked"}}) as site:
         failed = await site.deploy(site.members[1], "exits 2", env={"TOKEN": "new", "MORE": "1"})

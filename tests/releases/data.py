@@ -137,7 +137,12 @@ def check_requests(leader, expected):
     """Every request that is repeated under its id gets the answer that the release gave."""
     for request in expected["requests"]:
         answer = answer_to(leader, request["action"], request["params"])
-        assert as_released(answer) == as_released(request["answer"]), (request, answer)
+        if request["action"] == "queue_push" and request["answer"].get("changed") is False:
+            # From 0.11.0 on, the task that held the key is shown as it is now.
+            assert answer["changed"] is False
+            assert answer["task"]["id"] == request["answer"]["task"]["id"]
+        else:
+            assert as_released(answer) == as_released(request["answer"]), (request, answer)
 
 
 def check_tokens(leader, expected):

@@ -12,6 +12,7 @@ from tests.releases import FIXTURES, RELEASES
 from tests.releases.data import without_instants
 from tests.releases.hub import LARGE_BYTES, LARGE_FILE, PAGE, kernel_keys
 from tests.tiers import mostly_for_release
+from tests.waiting import at_leisure
 
 pytestmark = [
     pytest.mark.end_to_end,
@@ -51,7 +52,7 @@ def name_owners(hub, peers):
             peer["owner"] = hub.json("person", "show", peer["person"])["person"]["name"]
 
 
-def check(hub, said, listings):
+def check(hub, said, listings, but_people=()):
     for command in listings:
         then = without_instants(said["listings"][command])
         if command == "tunnel dns show":
@@ -59,10 +60,17 @@ def check(hub, said, listings):
         today = without_instants(hub.json(*command.split()))
         if command == "tunnel list":
             name_owners(hub, then["peers"])
+        if command == "person list":
+            for listing in (today, then):
+                listing["people"] = [it for it in listing["people"] if it["name"] not in but_people]
         assert without_new_fields(today, then) == then
     assert kernel_keys(hub) == said["kernel_keys"]
     assert "10.1.5.0/24" in hub.type("nft list ruleset")
     assert (hub.path(PAGE).read_text(), hub.path(PAGE).stat().st_mode & 0o777) == ("second", 0o640)
+
+
+def has_expiry(listing):
+    return '"expires_at": "' in json.dumps(listing)
 
 
 def declare_data(hub, release):
@@ -88,9 +96,15 @@ def test_peers_rules_links_and_pushed_versions_stay(site, release, said):
     has_lacked_key = declare_data(hub, release)
     hub.start()
     site.serving()
-    check(hub, said, said["listings"])
-    assert "<form" in page_of(hub, said, "invitation")
-    assert "<form" in page_of(hub, said, "login")
+    if RELEASES.index(release) >= RELEASES.index("3e5d720"):
+        # From 0.11.0 on, a link expires on its date even while the cluster is down.
+        at_leisure(lambda: "<form" not in page_of(hub, said, "login"), "the link has expired")
+        lasting = [name for name, it in said["listings"].items() if not has_expiry(it)]
+        check(hub, said, lasting, but_people=("ada", "phone"))  # Each had only a link.
+    else:
+        check(hub, said, said["listings"])
+        assert "<form" in page_of(hub, said, "invitation")
+        assert "<form" in page_of(hub, said, "login")
     if has_lacked_key:
         assert "services[0].data" in hub.refused("config", "rollback", "--yes")
         previous = int(hub.json("config", "history")["versions"][0]["name"]) - 1
