@@ -227,7 +227,7 @@ class TrialKeeper(VersionSource):
         return self._receiver.in_force.number == version and not self._receiver.why_behind()
 
     async def _conclude(self, version: int, verdict: TrialResult) -> None:
-        """Commit the verdict. A `before_start` may get ahead of it, so each attempt asks anew."""
+        """Commit the verdict. A `before_start` may get ahead of it, so each attempt asks again."""
         error = trial_text(verdict.error)
         while trial := self._if_due(version):
             with suppress(NefiaError):

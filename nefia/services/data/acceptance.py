@@ -384,7 +384,7 @@ class Acceptance:
             # A guard forgets in its next term what it was forbidden, and a new guard never knew.
             has_restarted = self._node.node_id in old_holders and lease.commitment != commitment
             if old_holders and (self._node.term != term or has_restarted):
-                raise Conflict("the services have started anew meanwhile", hint="try again")
+                raise Conflict("the services have restarted meanwhile", hint="try again")
             if left_behind(lease, record.layout, record.local) != record.left:
                 raise Conflict("a service has started on other data meanwhile", hint="try again")
 
