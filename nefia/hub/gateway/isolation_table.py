@@ -94,10 +94,6 @@ class IsolationTable(LargeTable):
             return False
         return len(rules) == nft.count_rules(self.replacement(forwarded))
 
-    def drops_the_rest(self) -> bool:
-        """Tell whether the kernel has such a table, and not one that only lists links."""
-        return any(_FORWARD.encode() in rule for rule in self.rules())
-
     def replacement(self, forwarded: Forwarded) -> bytes:
         return nft.batch(self.replace(), *self._contents(forwarded))
 
