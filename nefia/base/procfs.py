@@ -72,6 +72,18 @@ def pending_signals(pid: int) -> set[int]:
     return set()
 
 
+def sleeps_of(pid: int) -> int | None:
+    """Return how often a process's threads have gone to sleep, or None while one of them runs."""
+    total = 0
+    for path in (_PROC / str(pid) / "task").glob("*/status"):
+        with suppress(OSError):
+            status = dict(line.split(b":", 1) for line in path.read_bytes().splitlines())
+            if status[b"State"].split()[0] == b"R":
+                return None
+            total += int(status[b"voluntary_ctxt_switches"])
+    return total
+
+
 def exiting() -> list[int]:
     """Return all exiting processes of the machine.
 

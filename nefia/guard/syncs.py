@@ -28,9 +28,16 @@ MEASURE_SECONDS = 1.0
 STALLED = f"it has made no progress for {STALL_SECONDS:g} s"
 OUTPUT_NAME = "shares:sync"
 """The name under which the commands' output is logged. No service can have it."""
-_SCRIPT = 'sync "$@" && exec stat -f "$0" > /dev/null'
+_SCRIPT = """
+sync "$@" && exec stat -f "$0" > /dev/null
+findmnt --mountpoint "$0" > /dev/null
+[ $? = 1 ] && exec sync
+"""
 """A killed process may have left a request, such as a rename, in a socket's queue. No sync waits
-for that. `stat -f` always asks the server, and so queues behind it."""
+for that. `stat -f` always asks the server, and so queues behind it.
+
+A share that is no longer mounted may have lost its directory. Only a sync of all file systems
+then reaches what a lazy unmount has left."""
 
 
 class _Phase(Enum):

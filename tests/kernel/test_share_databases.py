@@ -100,6 +100,7 @@ def test_each_acknowledged_write_is_kept(workdir):
     with nas_site(workdir) as (site, _server):
         first = site.machines[0]
         move_to_the_share(first)
+        print("The data is on the share.")
         for machine in site.machines:
             drop_ins = f"{first.root}/etc/systemd/system/redis-server.service.d"
             if machine is not first:
@@ -117,6 +118,7 @@ def test_each_acknowledged_write_is_kept(workdir):
         site.cluster.form()
         site.leader().accept_data()
         old = site.serving()
+        print(f"{old} serves.")
         old.host.shell(CREATE)
         writers = Writers(workdir)
 

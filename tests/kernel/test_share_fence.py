@@ -155,7 +155,7 @@ def test_without_the_fence_they_overwrite_the_successor(rig):
 
 @pytest.mark.parametrize("step", ["empty_cache", "empty_sockets"])
 def test_without_a_step_of_the_discard_they_do_too(rig, step):
-    rig.start_fence(f"discard.{step} = lambda _: None")
+    rig.start_fence(f"discard.{step} = lambda *_: None")
     rig.lose_lease_with_pending_writes()
     rig.successor_takes_over()
     assert rig.damaged()
@@ -220,11 +220,18 @@ def test_it_leaves_no_gate_although_it_learns_nothing(rig, why):
     assert rig.damaged() == []
 
 
-@pytest.mark.parametrize("directory", ["other", "nas"])
-def test_a_program_on_another_mount_only_pauses(rig, directory):
+SYNCS = ("sh", "-c", "exec dd of=/run/mine/diary conv=fsync status=none")
+EXITS = ("sh", "-c", 'exec > /run/mine/diary; read -r line; echo "$line"')
+"""It hangs in its exit, which closes the file, as a killed service does."""
+
+
+@pytest.mark.parametrize(
+    ("directory", "program"), [("other", SYNCS), ("nas", SYNCS), ("nas", EXITS)]
+)
+def test_a_program_on_another_mount_only_pauses(rig, directory, program):
     rig.server.mount(rig.client, "/run/mine", "vers=4.2,nosharecache", directory)
     rig.start_fence()
-    diary = rig.client.start("sh", "-c", "exec dd of=/run/mine/diary conv=fsync status=none")
+    diary = rig.client.start(*program)
     until((rig.server.files / directory / "diary").exists, "the program has its file")
     rig.lose_lease_with_pending_writes()
     diary.stdin.write("a line\n")
@@ -298,7 +305,7 @@ def test_the_gate_stays_if_the_discard_fails(rig):
     rig.start_fence("discard.DISCARD_SECONDS = 2; discard.OpenShare.fail_requests = lambda _: None")
     rig.lose_lease_with_pending_writes()
     rig.successor_takes_over()
-    assert "does not end" in rig.fence.status.failure
+    assert "still has unwritten pages" in rig.fence.status.failure
 
     rig.heal()
     with rig.fence.leading(view(3, tenure=2)):

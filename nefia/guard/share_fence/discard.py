@@ -32,6 +32,8 @@ FORCE_SECONDS = 0.05
 """The pause between two forced unmounts."""
 EMPTY_SECONDS = 0.5
 """A sync that takes longer is taken to have found something."""
+ASLEEP_SECONDS = 1.0
+"""A process that the forced unmounts have not woken for this long waits for something else."""
 
 
 class Unfit(Exception):
@@ -41,7 +43,7 @@ class Unfit(Exception):
 class OpenShare:
     """A share's mount, which cannot be unmounted while this object is open."""
 
-    def __init__(self, share: Share, *, is_taken_over: bool = False) -> None:
+    def __init__(self, share: Share) -> None:
         """This asks the server nothing, so it also works behind a shut gate."""
         self._fds: list[int] = []
         self.share = share
@@ -51,8 +53,6 @@ class OpenShare:
         if self.mount.kind not in mounts.NFS_TYPES or self.mount.point != share.mount_point:
             raise OSError(f"{share.mount_point} is no longer an NFS mount")
         self.server = server_of(self.mount)
-        self._dying_before = set() if is_taken_over else _dying()
-        """The processes that hung before any service had started on it."""
 
     def __del__(self) -> None:
         self.close()  # A thread that has waited too long returns its result to nobody.
@@ -103,17 +103,14 @@ class OpenShare:
             else:
                 linux.syncfs(self._directory)
 
-    def dying(self) -> set[tuple[int, int]]:
-        return _dying() - self._dying_before
-
 
 def empty_cache(share: OpenShare, *others: OpenShare) -> None:
-    """Fail the mount's requests until the killed processes are gone, and a sync finds nothing.
+    """Fail the mount's requests until no killed process waits for it, and a sync finds nothing.
 
     `others` are the other held shares. A killed process may hang on any of them.
     """
     give_up_at = time.monotonic() + DISCARD_SECONDS
-    dying = share.dying()
+    dying = _Dying()
     sync = threading.Thread()
     while time.monotonic() < give_up_at:
         for each in (share, *others):
@@ -121,16 +118,16 @@ def empty_cache(share: OpenShare, *others: OpenShare) -> None:
         time.sleep(FORCE_SECONDS)
         if sync.is_alive():
             continue
-        dying &= share.dying()  # On a busy machine, some other process is always exiting.
+        have_settled = dying.have_settled()
         sync = threading.Thread(target=share.sync, daemon=True)
         sync.start()
         sync.join(EMPTY_SECONDS)
-        if not (sync.is_alive() or dying):
+        if have_settled and not sync.is_alive():
             share.fail_requests()  # An exit may have left a request, such as for a deletion.
             return
-    if dying:
-        raise OSError(f"the killed process {min(dying)[0]} does not end")
-    raise OSError(f"{share.mount.point} still has unwritten pages")
+    if sync.is_alive():
+        raise OSError(f"{share.mount.point} still has unwritten pages")
+    raise OSError(f"a killed process still makes requests to {share.mount.point}")
 
 
 def empty_sockets(servers: Collection[Server]) -> None:
@@ -145,8 +142,31 @@ def forget_failures() -> None:
     DROP_CACHES.write_text("3")
 
 
-def _dying() -> set[tuple[int, int]]:
-    """Return the PID and the start time of each process that was killed or exits."""
+class _Dying:
+    """The machine's processes that were killed or exiting when the discard began.
+
+    A process that waits for a held share wakes at each forced unmount. One that sleeps on waits
+    for something else, such as another mount behind the same gate. It ends only once the gate is
+    gone, and has nothing left to write to the share.
+    """
+
+    def __init__(self) -> None:
+        self._sleeps = {each: procfs.sleeps_of(each[0]) for each in _killed_or_exiting()}
+        self._woken_at = time.monotonic()
+
+    def have_settled(self) -> bool:
+        """Look at them again. Return True if each has ended, or waits for something else."""
+        # Later processes do not count, since on a busy machine some process is always exiting.
+        left = self._sleeps.keys() & _killed_or_exiting()
+        sleeps = {each: procfs.sleeps_of(each[0]) for each in left}
+        if sleeps != self._sleeps or None in sleeps.values():
+            self._woken_at = time.monotonic()
+        self._sleeps = sleeps
+        return not left or time.monotonic() > self._woken_at + ASLEEP_SECONDS
+
+
+def _killed_or_exiting() -> set[tuple[int, int]]:
+    """Return the PID and the start time of each such process."""
     return {
         (each.pid, each.started)
         for each in procfs.all_processes()
