@@ -22,6 +22,7 @@ from nefia.config.compared import ELF, is_compared, is_of_distribution, real_pat
 from nefia.config.files.data import DataRules
 from nefia.config.files.named import with_named_files
 from nefia.config.files.reading import digests_under
+from nefia.config.files.scans import one_look
 from nefia.config.files.users import lineage
 from nefia.config.kinds import kind_of
 from nefia.config.queue_worker import compared_stop_timeout, launcher_of_worker
@@ -214,6 +215,7 @@ def _may_be_secret(value: object) -> bool:
     return bool(value) and not isinstance(value, int | float)
 
 
+@one_look()
 def file_digests(config: Config) -> dict[str, str]:
     """Return a digest of each file of the services by its absolute path, of each container
     image, and of the `PIN`.

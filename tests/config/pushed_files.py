@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from nefia.config import Config, compared, load
-from nefia.config.files import reading
+from nefia.config.files import trees
 from nefia.config.files.reading import collect
 from nefia.config.files.sets import FileSet
 
@@ -78,7 +78,7 @@ def code_in_tmp(monkeypatch):
 @pytest.fixture
 def small_limits(monkeypatch):
     """Let `files:` of more than 100 bytes count as large."""
-    monkeypatch.setattr(reading, "SMALL_BYTES", 100)
+    monkeypatch.setattr(trees, "SMALL_BYTES", 100)
 
 
 @pytest.fixture

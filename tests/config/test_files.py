@@ -9,7 +9,7 @@ from attrs import evolve
 from msgspec.structs import replace
 
 from nefia.base.errors import InvalidConfiguration, NefiaError, Permission, TooLarge
-from nefia.config.files import reading, validator, writing
+from nefia.config.files import scans, trees, validator, writing
 from nefia.config.files.reading import collect, current, digests
 from nefia.config.files.sets import Entry, FileSet
 from nefia.config.files.writing import check, install
@@ -277,9 +277,10 @@ def test_a_file_does_not_replace_a_named_directory(pair: Pair) -> None:
 
 @pytest.mark.parametrize(("limit", "value"), [("MAX_BYTES", 2), ("MAX_ENTRIES", 1)])
 def test_limits(pair: Pair, monkeypatch, limit: str, value: int) -> None:
-    monkeypatch.setattr(reading, limit, value + 1)
+    module = scans if limit == "MAX_DEPTH" else trees
+    monkeypatch.setattr(module, limit, value + 1)
     pair.sets()
-    monkeypatch.setattr(reading, limit, value)
+    monkeypatch.setattr(module, limit, value)
     with pytest.raises(TooLarge, match=r"main\.cfg"):
         pair.sets()
 
@@ -389,7 +390,7 @@ def test_the_bytecode_that_an_earlier_release_has_packed_is_left_out(pair: Pair,
     _compile(pair.source)
     bytecode = _compile(pair.target)
     with monkeypatch.context() as released:
-        released.setattr(reading, "BYTECODE", "")
+        released.setattr(scans, "BYTECODE", "")
         [packed] = pair.sets()
     assert str(bytecode) in packed.entries
 

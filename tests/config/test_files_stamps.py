@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nefia.config.files import reading, stamps
+from nefia.config.files import reading, scans, stamps
 from nefia.config.files.data import data_in_files
 from nefia.config.files.databases import SQLITE_HEADER
 from nefia.config.files.sets import is_within, rebased
@@ -36,7 +36,7 @@ def readings(monkeypatch):
 @pytest.fixture
 def settled(app, monkeypatch):
     """The tree is older than a tick of the kernel's clock, which is at most 10 ms."""
-    monkeypatch.setattr(stamps, "SETTLED_SECONDS", 0)
+    monkeypatch.setattr(scans, "SETTLED_SECONDS", 0)
     time.sleep(0.02)
 
 

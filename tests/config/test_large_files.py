@@ -9,17 +9,19 @@ from random import Random
 from types import SimpleNamespace
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 from msgspec import UNSET
 
 from nefia.base.errors import Conflict, InvalidConfiguration, Permission, TooLarge
-from nefia.config.files import body, reading, stamps, writing
+from nefia.config.files import body, reading, scans, writing
 from nefia.config.files.contents import PIECE_BYTES, OnDisk
 from nefia.config.files.data import DataRules, data_in
-from nefia.config.files.sets import MAX_BYTES, contents_of
-from nefia.config.push import bodies, history
-from nefia.config.push.bodies import Bodies
+from nefia.config.files.sets import MAX_BYTES, Entry, FileSet, contents_of
+from nefia.config.push import content_store, history
 from nefia.config.push.bundle import Bundle, digest_of, pack, repack
 from nefia.config.push.changes import describe, private_differences
+from nefia.config.push.content_store import ContentStore
 from nefia.config.push.history import History
 from nefia.config.push.plan import PushPlan
 from nefia.config.push.store import Kept
@@ -44,6 +46,10 @@ def sent(pair):
     data = pack(pair.sender, b"salt", keeps_body=True)
     shutil.copytree(pair.source.parent / ".push", pair.target.parent / ".push", dirs_exist_ok=True)
     return PushPlan.of(pair.config, Bundle.decode(data))
+
+
+def contents_in(app):
+    return [*(app.parent / ".push/contents").iterdir()]
 
 
 def files_in(directory):
@@ -116,11 +122,68 @@ def test_a_backup_has_the_contents(pair):
 def test_a_changed_body_installs_nothing(pair):
     plan = sent(pair)
     before = pair.listing()
-    [stored] = (pair.target.parent / ".push").glob("*.body")
+    [stored] = (it for it in contents_in(pair.target) if b"library" in it.read_bytes())
     stored.write_bytes(stored.read_bytes().replace(b"library", b"exploit"))
     with pytest.raises(Conflict, match=stored.name):
         writing.install(pair.config, plan.file_sets)
     assert pair.listing() == before
+
+    store = ContentStore(pair.config.path)
+    whole = body.Body(plan.file_sets)
+    store.scrub(whole)
+    assert not store.has(whole.name)
+    assert [it.read_bytes() for it in contents_in(pair.target)] == [b"new"]
+
+
+def test_a_version_adds_only_the_contents_that_are_new(pair):
+    sent(pair)
+    before = {each: each.stat().st_ino for each in contents_in(pair.source)}
+    (pair.source / "copy.js").write_bytes((pair.source / "lib.js").read_bytes())
+    (pair.source / "main.cfg").write_text("newer")
+    sent(pair)
+    after = {each: each.stat().st_ino for each in contents_in(pair.source)}
+    assert [each.read_text() for each, _ in after.items() - before.items()] == ["newer"]
+
+
+def test_a_content_with_another_digest_is_not_stored(pair):
+    coming = body.Body(reading.collect(pair.sender))
+    intake = ContentStore(pair.config.path).begin(coming)
+    with pytest.raises(Permission, match="signed"):
+        intake.write(bytes(coming.size))
+    intake.discard()
+    assert contents_in(pair.target) == []
+
+
+def test_a_body_that_0_11_0_has_stored_is_installed_and_goes_with_its_bundle(pair):
+    data = pack(pair.sender, b"salt")
+    kept = History(pair.config.path, "cluster")
+    kept.add(version := Kept("cluster", 1, digest_of(data), 0), data)
+    stored = body.Body(reading.collect(pair.sender))
+    whole = pair.target.parent / f".push/{stored.name.hex()}.body"
+    whole.write_bytes(b"".join(stored.pieces()))
+
+    assert kept.store.contents.has(stored.name)
+    writing.install(pair.config, PushPlan.of(pair.config, Bundle.decode(data)).file_sets)
+    assert files_in(pair.target) == files_in(pair.source)
+
+    os.utime(whole, (0, 0))
+    (pair.source / "main.cfg").write_text("newer")
+    sent(pair)
+    kept.store.tidy()
+    assert whole.exists()
+    kept.store.forget(version.version)
+    kept.store.tidy()
+    assert not whole.exists()
+
+
+@given(st.lists(st.binary(max_size=5), max_size=6, unique=True), st.data())
+def test_any_stretches_of_a_body_can_be_read(contents, data):
+    entries = {f"/{n}": Entry("file", it, 0o644, "root", "root") for n, it in enumerate(contents)}
+    whole = b"".join(contents)
+    places = st.integers(0, len(whole) + 2)
+    stretches = data.draw(st.lists(st.tuples(places, places).map(sorted), max_size=3))
+    found = body.Body([FileSet("app", (), entries)]).read(stretches)
+    assert found == b"".join(whole[start:end] for start, end in stretches)
 
 
 def test_the_preview_shows_a_change_and_hides_a_key(pair):
@@ -146,7 +209,7 @@ def test_a_database_and_a_nodes_key_are_found_on_the_disk_too(pair):
 
 
 def test_only_a_changed_file_is_read_again(pair, monkeypatch):
-    monkeypatch.setattr(stamps, "SETTLED_SECONDS", 0)
+    monkeypatch.setattr(scans, "SETTLED_SECONDS", 0)
     name = f"{pair.source}/lib.js"
     first = contents_of(reading.collect(pair.sender))[name]
     assert contents_of(reading.collect(pair.sender))[name] is first
@@ -169,7 +232,9 @@ def test_a_larger_application_is_sent_to_compose(pair):
 
 
 def test_a_body_does_not_fill_the_disk(pair, monkeypatch):
-    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=bodies.MIN_FREE_BYTES))
+    monkeypatch.setattr(
+        shutil, "disk_usage", lambda _: SimpleNamespace(free=content_store.MIN_FREE_BYTES)
+    )
     with pytest.raises(Permission, match=r"\.push has"):
         pack(pair.sender, b"", keeps_body=True)
 
@@ -184,15 +249,15 @@ def test_the_kept_bodies_are_bounded(pair, monkeypatch):
         kept.store.install(kept.find(str(number)).version, {})
         kept.prune(needed={1})
     assert [*kept.by_name()] == ["1", "5", "6"]
-    assert len([*(pair.source.parent / ".push").glob("*.body")]) == 3
+    assert len(contents_in(pair.source)) == 4  # main.cfg is in all of them.
 
     rollback = Bundle.decode(repack(kept.bundle(kept.find("1")), b"other salt", UNSET))
-    assert Bodies(pair.sender.path).has(rollback.body())
+    assert ContentStore(pair.sender.path).has(rollback.body().name)
 
     for number in range(5):  # Dry runs.
         (pair.source / "lib.js").write_text(f"draft {number}" * 100)
         pack(pair.sender, b"", keeps_body=True)
-    assert len([*(pair.source.parent / ".push").glob("*.body")]) == 5
+    assert len(contents_in(pair.source)) == 6
 
 
 @pytest.mark.landing(first=2)

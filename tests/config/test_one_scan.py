@@ -8,10 +8,13 @@ from unittest.mock import Mock
 import pytest
 
 from nefia.base.errors import TooLarge
-from nefia.config.files import reading, stamps
+from nefia.config.files import reading, scans, stamps, trees
 from nefia.config.files.data import data_in_files
-from nefia.config.files.reading import Reader
+from nefia.config.files.sets import SMALL_BYTES
+from nefia.config.files.trees import Reader
 from nefia.config.schema.services import CommandConfig
+from tests.config.pushed_files import as_root
+from tests.config.pushed_files import open_directory as open_directory
 
 
 @pytest.fixture
@@ -20,7 +23,7 @@ def app(tmp_path, monkeypatch):
     monkeypatch.setattr(stamps, "BRIEF_SECONDS", 10**10)
     (tmp_path / "app/lib").mkdir(parents=True)
     (tmp_path / "app/lib/a.js").write_text("old")
-    time.sleep(stamps.SMALL_SETTLED_SECONDS)
+    time.sleep(scans.SMALL_SETTLED_SECONDS)
     return tmp_path / "app"
 
 
@@ -29,13 +32,13 @@ def tree_of(app):
 
 
 def test_only_a_changed_file_is_opened_again(app, monkeypatch):
-    def noted(reader, parent, real, **how):
+    def noted(reader, parent, real):
         opened.append(real)
-        return read(reader, parent, real, **how)
+        return read(reader, parent, real)
 
     opened = []
-    read = Reader._read
-    monkeypatch.setattr(Reader, "_read", noted)
+    read = Reader._file
+    monkeypatch.setattr(Reader, "_file", noted)
     first = tree_of(app)
     assert tree_of(app) == first
     (app / "b.js").write_text("new")
@@ -44,10 +47,10 @@ def test_only_a_changed_file_is_opened_again(app, monkeypatch):
 
 
 def test_one_step_looks_at_a_tree_once(app, monkeypatch):
-    looks = Mock(wraps=stamps._statuses)
-    monkeypatch.setattr(stamps, "_statuses", looks)
+    looks = Mock(wraps=scans.Scan)
+    monkeypatch.setattr(scans, "Scan", looks)
     service = CommandConfig(name="app", run=("true",), files=(str(app),))
-    with stamps.one_look():
+    with scans.one_look():
         tree_of(app)
         data_in_files([service])
         reading.digests([str(app)], [service])
@@ -70,12 +73,12 @@ def overwrite_with_the_same_size_and_mtime(file):
 def test_each_change_shows(app, change, waits):
     before = tree_of(app)
     change(app / "lib/a.js")
-    time.sleep(stamps.SMALL_SETTLED_SECONDS if waits else 0)
+    time.sleep(scans.SMALL_SETTLED_SECONDS if waits else 0)
     assert tree_of(app) != before
 
 
 def test_a_remembered_tree_counts_towards_the_limits(app, monkeypatch):
-    monkeypatch.setattr(reading, "MAX_ENTRIES", 5)
+    monkeypatch.setattr(trees, "MAX_ENTRIES", 5)
     tree_of(app)
     reader = Reader()
     reader.tree(str(app), app)
@@ -87,7 +90,7 @@ def test_an_idle_daemon_frees_the_trees(app, monkeypatch):
     tree_of(app)
     monkeypatch.setattr(stamps, "BRIEF_SECONDS", 1)
     stamps.remembered([str(app)], tuple)
-    assert not any(stamps._brief.values())
+    assert not any(each._results for each in stamps._briefs)
 
 
 @pytest.mark.parametrize(
@@ -101,5 +104,39 @@ def test_an_idle_daemon_frees_the_trees(app, monkeypatch):
     ],
 )
 def test_a_young_stamp_counts_only_if_it_is_precise(age, fraction_ns, size, is_trusted):
-    found = SimpleNamespace(st_ctime=100, st_ctime_ns=100 * 10**9 + fraction_ns, st_size=size)
-    assert stamps._is_settled(found, now=100 + age) == is_trusted
+    ctime_ns = 100 * 10**9 + fraction_ns
+    found = SimpleNamespace(st_dev=1, st_ino=2, st_ctime=100, st_ctime_ns=ctime_ns, st_size=size)
+    assert (scans.stamp_of(found, now=100 + age) is not None) == is_trusted
+
+
+def test_the_next_process_opens_only_what_has_changed(app, tmp_path, monkeypatch):
+    monkeypatch.setattr(trees, "SMALL_ENTRIES", 0)
+    (app / "b.js").write_text("old")
+    time.sleep(scans.SMALL_SETTLED_SECONDS)
+    tree_of(app)
+    trees.known.save(tmp_path / "known")
+
+    monkeypatch.setattr(trees, "known", trees.Known())
+    trees.known.load(tmp_path / "known")
+    monkeypatch.setattr(trees, "recognized", reads := Mock(wraps=trees.recognized))
+    overwrite_with_the_same_size_and_mtime(app / "b.js")
+    assert tree_of(app)[f"{app}/b.js"].content == b"new"
+    assert reads.call_count == 1
+
+
+def test_a_renamed_account_shows(app, monkeypatch):
+    tree_of(app)
+    monkeypatch.setattr(trees, "user_name", lambda _: "renamed")
+    assert {entry.user for entry in tree_of(app).values()} == {"renamed"}
+
+
+@as_root
+def test_the_digest_of_a_large_tree_is_that_of_0_11_0(open_directory):
+    """Members compare it during an upgrade, and a daemon has stored it."""
+    app = open_directory / "app"
+    app.mkdir(0o755)
+    for name, size in (("a", 5), ("b", SMALL_BYTES - 5), ("c", 1), ("d", 0)):
+        (app / name).write_bytes(bytes(size))
+        (app / name).chmod(0o644)
+    (app / "link").symlink_to("a")
+    assert reading.digests([str(app)], ())[f"{app}/"].hex()[:16] == "8acc72084cbecb6f"

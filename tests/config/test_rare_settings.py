@@ -15,7 +15,7 @@ from attrs import evolve
 
 from nefia.base.errors import InvalidConfiguration
 from nefia.config import privacy, units
-from nefia.config.files import reading, stamps, view
+from nefia.config.files import stamps, trees, view
 from nefia.config.files.data import DataRules
 from nefia.config.loader import load_unchecked
 from nefia.config.push import uncopied
@@ -175,7 +175,7 @@ def test_the_comparison_of_uncopied_files_is_bounded(tmp_path, monkeypatch):
 
 
 def test_a_file_that_is_larger_than_it_says_is_read_whole():
-    [entry] = reading.Reader().tree("/proc/version", Path("/proc/version")).values()
+    [entry] = trees.Reader().tree("/proc/version", Path("/proc/version")).values()
     assert entry.content == Path("/proc/version").read_bytes()
 
 
@@ -183,5 +183,5 @@ def test_nothing_is_remembered_of_a_tree_that_cannot_be_read(tmp_path, monkeypat
     def refuse(_):
         raise PermissionError
 
-    monkeypatch.setattr(stamps, "_statuses", refuse)
+    monkeypatch.setattr(stamps, "scan", refuse)
     assert stamps.stamp_of_trees([str(tmp_path)]) is None

@@ -2,14 +2,18 @@
 
 import json
 import os
+from collections import Counter
+from hashlib import sha256
 from random import Random
 
 import pytest
 import trio
 
+from nefia.base.errors import EXIT_CODES
 from nefia.config.files.contents import PIECE_BYTES
 from nefia.config.push.bundle import Bundle, pack
 from nefia.provisioning.push.bundles import FETCH_SECONDS, Bundles
+from nefia.provisioning.push.messages import CALLS, MAX_STRETCHES, FetchStretches
 from nefia.provisioning.push.receiver import Receiver
 from tests.config.pushed_files import small_limits as small_limits
 from tests.daemon.deploying import deployments
@@ -92,33 +96,55 @@ async def test_a_server_whose_fetch_times_out_does_not_refuse_the_push(monkeypat
 
 
 @pytest.mark.usefixtures("small_limits")
-async def test_a_server_fetches_only_the_pieces_that_it_lacks(monkeypatch):
+async def test_a_server_fetches_only_the_contents_that_it_lacks(monkeypatch):
+    """The third server asks as it would ask a member of 0.11.0."""
     random = Random(0)
-    fetched = []
+    fetched = Counter()
     send_body = Bundles.send_body
-    monkeypatch.setattr(Bundles, "send_body", lambda *it: fetched.append(it[1]) or send_body(*it))
+
+    async def counted(bundles, peer, *arguments):
+        answer = await send_body(bundles, peer, *arguments)
+        fetched[peer] += len(answer.data)
+        return answer
+
+    monkeypatch.setattr(Bundles, "send_body", counted)
     async with deployments() as site:
         first, second, third = site.members
+        knows = third.node.calls.knows
+        newer = CALLS[FetchStretches]
+        monkeypatch.setattr(third.node.calls, "knows", lambda *it: newer not in it and knows(*it))
         app = first.directory / "app"
         app.mkdir()
 
-        async def push_with(*names):
-            for name in names:
-                (app / name).write_bytes(random.randbytes(random.randrange(PIECE_BYTES // 2)))
+        async def push(exit_code=0):
             fetched.clear()
             pushed = await site.deploy(first, "good 1", files=[str(app)])
-            assert pushed.exit_code == 0, pushed.output
-            for each in (second, third):
+            assert pushed.exit_code == exit_code, pushed.output
+            for each in (second, third) if exit_code == 0 else ():
                 copy = {it.name: it.read_bytes() for it in (each.directory / "app").iterdir()}
                 assert copy == {it.name: it.read_bytes() for it in app.iterdir()}
 
-        names = [f"module-{number:02}" for number in range(20)]
-        await push_with(*names)
-        assert fetched.count(second.id) > 3
+        def write(names, size):
+            for name in names:
+                (app / name).write_bytes(random.randbytes(size))
 
-        for body in (third.directory / ".push").glob("*.body"):
-            body.write_bytes(bytes(body.stat().st_size))
-        (app / names.pop(random.randrange(20))).rename(app / "renamed")
-        await push_with(random.choice(names))
-        assert fetched.count(second.id) == 1
-        assert fetched.count(third.id) > 3
+        small = [f"module-{number:03}" for number in range(2 * MAX_STRETCHES + 10)]
+        write(small, 100)
+        write(["large", "video"], 2 * PIECE_BYTES + 1)
+        write(["empty"], 0)
+        await push()
+        assert fetched[second.id] == sum(each.stat().st_size for each in app.iterdir())
+
+        (app / "large").rename(app / "renamed")
+        write(small[::2], 10)
+        await push()
+        assert fetched[second.id] == 10 * len(small[::2])
+        assert fetched[third.id] <= 2 * PIECE_BYTES
+
+        # The sender's disk has corrupted a content that another server has lost.
+        name = sha256((app / small[1]).read_bytes()).hexdigest()
+        (first.directory / ".push/contents" / name).write_bytes(bytes(100))
+        (second.directory / ".push/contents" / name).unlink()
+        write(small[:1], 20)
+        await push(exit_code=EXIT_CODES["invalid_configuration"])
+        await push()

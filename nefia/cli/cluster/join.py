@@ -12,7 +12,7 @@ import socket
 import stat
 import sys
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 lazy import hashlib
@@ -58,7 +58,6 @@ lazy from nefia.cli.feature_parts import command_parts
 lazy from nefia.config import ClusterConfig, Config, find_config, place_of_config, resolve_state_dir
 lazy from nefia.config.migrations import carried_over
 lazy from nefia.config.parsing.writer import has_only_comments, with_cluster, with_section
-lazy from nefia.config.push.bodies import removing
 lazy from nefia.config.schema.top_level import tls_files
 lazy from nefia.config.service_files import File
 lazy from nefia.config.validation.root_only import why_not_root_only
@@ -178,7 +177,9 @@ def join(
         _require_free([str(path) for path in own if _is_taken(path)])
         _require_safe(own)
         key = _own_key(config.with_name(PENDING_KEY))
-        with removing(config.with_name(SPOOL)) as spool:
+        spool = config.with_name(SPOOL)
+        with ExitStack() as cleanup:
+            cleanup.callback(spool.unlink, missing_ok=True)
             answer, own_address = ask(address, given, key, addr, spool)
             _require_working(answer, key)
             _write_files(answer, given, config, own_address, setup.state_dir)

@@ -55,9 +55,9 @@ lazy from nefia.cli.config.staging import staged_bundle
 lazy from nefia.config import Config
 lazy from nefia.config.environment import with_env_file
 lazy from nefia.config.files.reading import collect
+lazy from nefia.config.files.trees import WRITERS_RECORD, known
 lazy from nefia.config.kinds import advice, kind_of, problems
 lazy from nefia.config.push.amendments import amended
-lazy from nefia.config.push.bodies import body_named_by
 lazy from nefia.config.push.bundle import (
     KIND,
     SALT_BYTES,
@@ -69,6 +69,7 @@ lazy from nefia.config.push.bundle import (
     repack,
 )
 lazy from nefia.config.push.changes import describe, summary
+lazy from nefia.config.push.content_store import body_named_by
 lazy from nefia.config.push.draft import not_portable
 lazy from nefia.config.push.fallback import NoWayBack, WayBack, way_back
 lazy from nefia.config.push.history import History
@@ -239,6 +240,7 @@ def push_of(
 ) -> SignedPush:
     """Prepare a push of this node's files as they are now, but for the `sources` of --file."""
     status = setup.call(GetStatus())
+    known.load(WRITERS_RECORD)
     packing = partial(pack, config)
     if sources:
         status = status if force else _caught_up(setup, status)

@@ -3,33 +3,35 @@
 Suppose that `files:` lists /srv/shop, and that a build has left the new code in ./dist. A copy into
 /srv/shop would stay there if the push were refused, and would run after the next failover.
 
-So a helper process gets a view of the machine in which /srv/shop has the content of ./dist
+So a child process gets a view of the machine in which /srv/shop has the content of ./dist
 (`config.files.view`). There it loads nefia.yaml, checks the machine and packs, as any push does. So
 the rules for live files hold for the new ones, such as that no script may leave its fence.
 """
 
+import multiprocessing
 import os
 import sys
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import IO
 
 import msgspec
 from msgspec.structs import replace
 
 from nefia.base.errors import Internal, InvalidArgument, InvalidConfiguration, NefiaError
 from nefia.base.secret_files import UnusableFile
-from nefia.base.system import module_command
 from nefia.base.text import listed, quoted
 from nefia.cli.config.build_paths import require_movable
 from nefia.config.environment import with_env_file
-from nefia.config.files.changes import changes_of
+from nefia.config.files import view
+from nefia.config.files.changes import Change, changes_of
 from nefia.config.files.data import DataRules, data_in, refuse
 from nefia.config.files.databases import as_built
 from nefia.config.files.places import failing_as, real_path
-from nefia.config.files.reading import Reader
+from nefia.config.files.scans import one_look
 from nefia.config.files.sets import Entry, FileSet, entries_of, is_within
-from nefia.config.files.validator import run_in_view
+from nefia.config.files.trees import Reader
 from nefia.config.loader import load
 from nefia.config.push import DIRECTORY
 from nefia.config.push.bundle import Bundle, pack
@@ -37,17 +39,9 @@ from nefia.config.schema.top_level import Config
 from nefia.config.service_files import directory_of
 from nefia.services import machine_faults
 
-PACK_SECONDS = 120.0
+PACK_SECONDS = 300
 REFUSED = 3
-"""The helper's exit code if its result is an error."""
-
-
-class StagingOrder(msgspec.Struct, frozen=True):
-    config_path: str
-    state_dir: str
-    force: bool
-    result: str
-    """The file that gets the bundle, or else the error."""
+"""The child's exit code if its result is an error."""
 
 
 def staged_bundle(config: Config, sources: Mapping[str, str], *, force: bool) -> Bundle:
@@ -57,27 +51,32 @@ def staged_bundle(config: Config, sources: Mapping[str, str], *, force: bool) ->
     """
     assert config.path is not None
     reader = Reader()
-    # One listed path may lie within another, as an `env_file` does. Then the inner one comes last.
-    sets = [_set_of(config, reader, path, sources[path]) for path in sorted(sources)]
-    tops = [top for each in config.services for top in each.all_files]
-    require_movable(entries_of(sets), sources.values(), tops)
-    refuse(data_in(sets, DataRules.of(config.services)))
-    changes = changes_of(config, sets, ())
+    with one_look():
+        # One listed path may lie within another, as an `env_file` does. The inner one comes last.
+        sets = [_set_of(config, reader, path, sources[path]) for path in sorted(sources)]
+        tops = [top for each in config.services for top in each.all_files]
+        require_movable(entries_of(sets), sources.values(), tops)
+        refuse(data_in(sets, DataRules.of(config.services)))
+        changes = changes_of(config, sets, ())
     records = directory_of(config) / DIRECTORY
-    with failing_as(records, "written"):  # One that the helper made would be gone with its view.
+    with failing_as(records, "written"):  # One that the child made would be gone with its view.
         records.mkdir(mode=0o700, exist_ok=True)
-    with tempfile.TemporaryDirectory() as directory:
-        result = Path(directory, "result")
-        job = StagingOrder(
-            os.path.abspath(config.path), os.path.abspath(config.state_dir), force, str(result)
+    with tempfile.TemporaryDirectory() as root, tempfile.TemporaryFile() as result:
+        # A fork has this process's imports, and knows the digests of the unchanged files.
+        child = multiprocessing.get_context("fork").Process(
+            target=_pack_in_view, args=(config, changes, Path(root), result, force), daemon=True
         )
-        command = (*module_command(__name__), msgspec.json.encode(job).decode())
-        code, output = run_in_view(command, {}, changes, seconds=PACK_SECONDS)
+        child.start()
+        child.join(PACK_SECONDS)
+        code = child.exitcode
+        child.kill()
+        child.join()
+        result.seek(0)
         if code == 0:
-            return replace(Bundle.decode(result.read_bytes()), built=tuple(sorted(sources)))
+            return replace(Bundle.decode(result.read()), built=tuple(sorted(sources)))
         if code == REFUSED:
-            raise NefiaError.from_json(msgspec.json.decode(result.read_bytes()))
-    why = output.decode(errors="replace").strip().rpartition("\n")[2] or "it took too long"
+            raise NefiaError.from_json(msgspec.json.decode(result.read()))
+    why = "it took too long" if code is None else f"its process has ended with {code}"
     raise Internal(f"the files of --file could not be packed: {why}", changed=False)
 
 
@@ -111,30 +110,34 @@ def _top(source: Entry, live: Path) -> Entry:
     return replace(present, content=source.content) if present.kind == source.kind else source
 
 
-# The helper's side.
+# The child's side.
 
 
-def _checked_bundle(job: StagingOrder) -> bytes:
-    config = load(Path(job.config_path), state_dir=job.state_dir, environ={}, is_root=True)
+def _pack_in_view(
+    config: Config, changes: Sequence[Change], root: Path, result: IO[bytes], force: bool
+) -> None:
+    assert config.path is not None
+    path = Path(os.path.abspath(config.path))
+    state_dir = os.path.abspath(config.state_dir)
+    try:
+        view.enter(root, changes)
+        result.write(
+            _checked_bundle(load(path, state_dir=state_dir, environ={}, is_root=True), force)
+        )
+    except NefiaError as error:
+        result.write(msgspec.json.encode(error.to_json()))
+        sys.exit(REFUSED)
+    finally:
+        result.flush()
+
+
+def _checked_bundle(config: Config, force: bool) -> bytes:
     for service in config.services:
         try:
             with_env_file(service)
         except UnusableFile as error:
             hint = f"give it a source of its own: --file {service.environment_file}=SOURCE"
             raise InvalidConfiguration(str(error), hint=hint) from None
-    if not job.force:
+    if not force:
         machine_faults.refuse(config, machine_faults.of_checks(config))
     return pack(config, salt=b"", keeps_body=True)
-
-
-def main(job: StagingOrder) -> int:
-    try:
-        Path(job.result).write_bytes(_checked_bundle(job))
-    except NefiaError as error:
-        Path(job.result).write_bytes(msgspec.json.encode(error.to_json()))
-        return REFUSED
-    return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main(msgspec.json.decode(sys.argv[1], type=StagingOrder)))

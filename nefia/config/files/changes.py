@@ -13,8 +13,9 @@ from nefia.base.errors import InvalidConfiguration, Permission
 from nefia.config.files import databases
 from nefia.config.files.contents import pieces_of
 from nefia.config.files.places import failing_as, normal, opened, real_path
-from nefia.config.files.reading import Reader, directories_above, narrowed
+from nefia.config.files.reading import directories_above, narrowed
 from nefia.config.files.sets import MODES, Entry, FileSet, is_copied_with, is_within, rebased
+from nefia.config.files.trees import Reader
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import require_no_keys
 
@@ -178,7 +179,7 @@ def _is_valid(files: FileSet, name: str, *, is_top: bool) -> bool:
 def with_parents(new: Mapping[str, Entry], known: Mapping[str, Entry]) -> dict[str, Entry]:
     """Add the missing directories above `new`. A directory that is not `known` is open to all."""
     open_to_all = Entry("directory", b"", 0o755, str(os.geteuid()), str(os.getegid()))
-    tops = [path for path in new if os.path.dirname(path) not in new]
+    tops = [path for path in new if path.rpartition("/")[0] not in new]
     above = {str(parent) for top in tops for parent in Path(top).parents}
     missing = {path: known.get(path, open_to_all) for path in above if not os.path.lexists(path)}
     return missing | dict(new)

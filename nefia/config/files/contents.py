@@ -53,7 +53,16 @@ class OnDisk(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return cls(size, digest.digest(), head, has_private_key, place)
 
     def pieces(self) -> Iterator[bytes]:
-        """Read the content. Raises NefiaError, at the latest after the last piece.
+        """Read the content. Raises NefiaError, at the latest after the last piece."""
+        digest = sha256()
+        for piece in self.unverified(0, self.size):
+            digest.update(piece)
+            yield piece
+        if digest.digest() != self.digest:
+            raise Conflict(f"{self.place} has changed meanwhile", hint="run the command again")
+
+    def unverified(self, start: int, end: int) -> Iterator[bytes]:
+        """Read a part of what is at the content's place now. Raises Permission.
 
         The place is not trusted: another user may have replaced the file since it was described.
         """
@@ -61,14 +70,8 @@ class OnDisk(msgspec.Struct, frozen=True, array_like=True, gc=False):
         with failing_as(self.place, "read"), opened(directory or "/") as parent:
             if stat.S_ISREG(os.lstat(name, dir_fd=parent).st_mode):
                 with open(os.open(name, READING, dir_fd=parent), "rb", buffering=0) as file:
-                    file.seek(self.offset)
-                    digest = sha256()
-                    for piece in read_pieces(file.fileno(), self.size):
-                        digest.update(piece)
-                        yield piece
-                if digest.digest() == self.digest:
-                    return
-        raise Conflict(f"{self.place} has changed meanwhile", hint="run the command again")
+                    file.seek(self.offset + start)
+                    yield from read_pieces(file.fileno(), min(end, self.size) - start)
 
     def startswith(self, start: bytes) -> bool:
         assert len(start) <= HEAD_BYTES
@@ -110,7 +113,7 @@ def described(content: Content) -> OnDisk:
     """Return what another machine is told of a content."""
     if isinstance(content, bytes):
         return OnDisk.of([content])
-    return replace(content, place="", offset=0)
+    return replace(content, place="", offset=0) if content.place else content
 
 
 def digest_of_content(content: Content) -> bytes:
@@ -133,6 +136,13 @@ def holds_private_key(content: Content) -> bool:
 
 def pieces_of(content: Content) -> Iterable[bytes]:
     return [content] if isinstance(content, bytes) else content.pieces()
+
+
+def part_of(content: Content, start: int, end: int) -> bytes:
+    """Like a slice of the content, but unverified. Raises Permission."""
+    if isinstance(content, bytes):
+        return content[start:end]
+    return b"".join(content.unverified(start, end))
 
 
 def read_pieces(file: int, most_bytes: int, piece_bytes: int = PIECE_BYTES) -> Iterator[bytes]:

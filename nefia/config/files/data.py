@@ -31,9 +31,10 @@ from nefia.config.compared import real_paths
 from nefia.config.confinement import is_section_confined
 from nefia.config.files.databases import holds_data, is_data
 from nefia.config.files.named import with_named_files
-from nefia.config.files.places import group_name, is_hidden, opened, resolve, user_name
-from nefia.config.files.sets import BYTECODE, MAX_DEPTH, MAX_ENTRIES, FileSet, is_within, rebased
-from nefia.config.files.stamps import one_look, remembered
+from nefia.config.files.places import group_name, opened, resolve, user_name
+from nefia.config.files.scans import Status, one_look, scan
+from nefia.config.files.sets import FileSet, is_within, rebased
+from nefia.config.files.stamps import remembered
 from nefia.config.schema.data import DATA_KEYS
 from nefia.config.schema.service_base import SCRATCH, ServiceBase
 from nefia.config.schema.top_level import Config
@@ -221,54 +222,44 @@ def _data_on_disk(top: str, rules: DataRules) -> Iterator[_Seen]:
 
 
 def _found(top: str, rules: DataRules) -> list[_Seen]:
-    """Return the first data at and below `top`. Raises OSError.
-
-    It enters no directory of data, which may be large.
-    """
+    """Return the first data at and below `top`. Raises OSError."""
     owners = cache(lambda uid, gid: (user_name(uid), group_name(gid)))
     data: list[_Seen] = []
-    entries_left = MAX_ENTRIES
-
-    def walk(parent: int, path: str, name: str, depth: int) -> None:
-        nonlocal entries_left
-        entries_left -= 1
-        try:
-            found = os.lstat(name, dir_fd=parent)
-            if stat.S_ISDIR(found.st_mode):
-                enter(parent, path, name, depth)
-            elif _has_whole_pages(found) and holds_data(parent, name):
-                data.append(_Seen(path, is_database=True))
-            elif depth == 0 and rules.is_declared(path):
-                data.append(_Seen(path))
-        except OSError:
-            return  # It has just gone, or reading the files reports the error.
-
-    def enter(parent: int, path: str, name: str, depth: int) -> None:
-        with opened(name, parent) as directory:
-            seen = _Seen(path, writers=_writers_of(directory, owners))
+    inside_data: tuple[str, ...] = ()
+    for path, status in scan(top).statuses.items():
+        if path.startswith(inside_data):
+            continue
+        with suppress(OSError):  # It has just gone, or reading the files reports the error.
+            if stat.S_ISDIR(status.mode):
+                seen = _Seen(
+                    path, writers=_writers_of(path, owners) if rules.users else frozenset()
+                )
+            elif _has_whole_pages(status):
+                with opened(os.path.dirname(path)) as parent:
+                    seen = _Seen(path, holds_data(parent, os.path.basename(path)))
+            elif path == top:
+                seen = _Seen(path)
+            else:
+                continue
             if _why_data(seen, rules):
                 data.append(seen)
-                return
-            for inner in sorted(os.listdir(directory)) if depth <= MAX_DEPTH else ():
-                has_room = entries_left > 0 and len(data) < MAX_NAMED
-                if has_room and inner != BYTECODE and not is_hidden(inner):
-                    walk(directory, f"{path}/{inner}", inner, depth + 1)
-
-    with suppress(FileNotFoundError), opened(os.path.dirname(top)) as parent:
-        walk(parent, top, os.path.basename(top), 0)
+                inside_data += (f"{path}/",)
+        if len(data) == MAX_NAMED:
+            break
     return data
 
 
-def _has_whole_pages(found: os.stat_result) -> bool:
+def _has_whole_pages(status: Status) -> bool:
     """A database has, and few other files. This spares opening each file of an application."""
-    return stat.S_ISREG(found.st_mode) and found.st_size % SMALLEST_PAGE_BYTES == 0
+    return stat.S_ISREG(status.mode) and status.size > 0 and status.size % SMALLEST_PAGE_BYTES == 0
 
 
-def _writers_of(directory: int, owners: Callable[[int, int], tuple[str, str]]) -> frozenset[str]:
-    found = os.fstat(directory)
-    mode = acl.narrowed(found.st_mode, directory)
+def _writers_of(path: str, owners: Callable[[int, int], tuple[str, str]]) -> frozenset[str]:
+    with opened(path) as directory:
+        found = os.fstat(directory)
+        mode = acl.narrowed(found.st_mode, directory)
+        uids, gids = acl.named_writers(directory)
     names = [*_writers(mode, *owners(found.st_uid, found.st_gid))]
-    uids, gids = acl.named_writers(directory)
     names += [f"user:{user_name(uid)}" for uid in uids]
     names += [f"group:{group_name(gid)}" for gid in gids]
     return frozenset(names)

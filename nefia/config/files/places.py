@@ -133,7 +133,8 @@ def _open_in(parent: int, name: str | Path) -> int:
 
 
 def _open_path(directory: str | Path) -> int:
-    *above, last = Path(directory).parts
+    assert str(directory).startswith("/"), "a real path is absolute"
+    *above, last = ["/", *filter(None, str(directory).split("/"))]
     descriptor = None
     try:
         for name in above:  # O_PATH needs no permission to list the directory.

@@ -1,70 +1,30 @@
 """Reads the `files:` of the services. The daemon's sandbox allows that, so no writer is needed."""
 
 import os
-import shlex
-import stat
-from collections.abc import Collection, Iterable, Iterator, Sequence
-from contextlib import suppress
-from functools import cache, partial
+from collections.abc import Iterable, Iterator, Sequence
 from hashlib import sha256
 from operator import itemgetter
 from pathlib import Path
-from typing import NamedTuple
 
 import msgspec
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from nefia.base import acl
-from nefia.base.errors import InvalidConfiguration, NefiaError, Permission, TooLarge
-from nefia.base.text import format_size, printable
+from nefia.base.errors import InvalidConfiguration, NefiaError
 from nefia.config.confinement import may_be_confined
 from nefia.config.environment import with_usable_env_file
-from nefia.config.files.contents import Content, OnDisk, described, read_pieces
+from nefia.config.files.contents import OnDisk, described
 from nefia.config.files.data import JOURNALS, DataRules, data_in
-from nefia.config.files.databases import recognized
 from nefia.config.files.named import with_named_files
-from nefia.config.files.places import (
-    READING,
-    cannot_be,
-    failing_as,
-    group_name,
-    is_copyable_name,
-    is_hidden,
-    is_protected,
-    normal,
-    opened,
-    real_path,
-    resolve,
-    user_name,
-)
+from nefia.config.files.places import failing_as, normal, real_path, resolve
 from nefia.config.files.readers import as_copied, effective
-from nefia.config.files.sets import (
-    BYTECODE,
-    MAX_BYTES,
-    MAX_DEPTH,
-    MAX_ENTRIES,
-    MODES,
-    SMALL_BYTES,
-    Entry,
-    FileSet,
-    is_within,
-    rebased,
-)
-from nefia.config.files.stamps import (
-    briefly,
-    described_once,
-    one_look,
-    remembered,
-    stamp_of_entry,
-    stamp_of_trees,
-)
+from nefia.config.files.scans import one_look
+from nefia.config.files.sets import Entry, FileSet, entries_of, is_within, rebased
+from nefia.config.files.stamps import remembered
+from nefia.config.files.trees import Reader, held
 from nefia.config.schema.service_base import HIDDEN_FROM_DAEMON, ServiceBase
-from nefia.config.schema.systemd import DROP_IN_NAME
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import require_no_keys
-
-PAGE_BYTES = 4096
 
 
 def collect(config: Config, *, missing_ok: bool = False) -> tuple[FileSet, ...]:
@@ -127,7 +87,16 @@ def current(config: Config, sets: Iterable[FileSet]) -> tuple[FileSet, ...]:
                         links[path] = Entry.link_to(real)
         require_no_keys(config, {path: it.content for path, it in entries.items()})
         found.append(replace(each, entries=entries, parents=parents | links))
-    return tuple(found)
+    return with_held_contents(found) if reader.has_read_little else tuple(found)
+
+
+def with_held_contents(sets: Iterable[FileSet]) -> tuple[FileSet, ...]:
+    """Return the sets with their first megabytes in memory, where no edit reaches them."""
+    listed = [*sets]
+    in_memory = held(entries_of(listed))
+    return tuple(
+        replace(it, entries={path: in_memory[path] for path in it.entries}) for it in listed
+    )
 
 
 def narrowed(sets: Sequence[FileSet]) -> tuple[FileSet, ...]:
@@ -221,14 +190,15 @@ def _digests(paths: Sequence[str], rules: DataRules) -> dict[str, bytes]:
     data |= {path + ending for path in data for ending in JOURNALS}
     found = {}
     for path in paths:
-        reader = Reader(left_out=data, is_lenient=True)  # No digest depends on another path.
+        # Each has its own limits, so that no digest depends on another path.
+        reader = Reader(left_out=frozenset(data), is_lenient=True)
         compared: dict[str, Entry] | str
         try:
             with failing_as(path, "read"):
                 real = resolve(path)
                 if tree := reader.tree("/", real):  # A copy that was made stricter is no drift.
                     tree["/"] = effective(tree["/"], map(reader.parent, real.parents[:-1]))
-            compared = {name: _without_place(entry) for name, entry in tree.items()}
+            compared = {name: _without_place(entry) for name, entry in held(tree).items()}
         except NefiaError as error:
             compared = error.message
         found[f"{path}/"] = sha256(msgspec.msgpack.encode(compared)).digest()
@@ -246,171 +216,3 @@ def _missing(service: str, path: str) -> InvalidConfiguration:
     for place in filter(Path(path).is_relative_to, HIDDEN_FROM_DAEMON):
         hint += f". If it exists, the sandbox of nefia.service hides {place}; keep it elsewhere"
     return InvalidConfiguration(f"{path}, which files: of {service} names, is missing", hint=hint)
-
-
-class _Scan(NamedTuple):
-    entries: dict[str, Entry]
-    bytes_left: int
-    entries_left: int
-
-
-class Reader:
-    """Reads trees, up to the limits for all of them together.
-
-    It holds the first `SMALL_BYTES` in memory, and only describes the other files.
-
-    Below a tree's top, it skips the real paths in `left_out`. If it `is_lenient`, a file that
-    cannot be copied has the cause as its content.
-    """
-
-    def __init__(self, *, left_out: Collection[str] = (), is_lenient: bool = False) -> None:
-        self._left_out = left_out
-        self._is_lenient = is_lenient
-        self._bytes_left = MAX_BYTES
-        self._entries_left = MAX_ENTRIES
-        self._user = cache(user_name)
-        self._group = cache(group_name)
-
-    def tree(self, path: str, real: Path) -> dict[str, Entry]:
-        """Return all at and below `real`, named as if it were at `path`. It is empty if missing.
-
-        Raises NefiaError and OSError.
-        """
-        top = str(Path(path))
-        with suppress(FileNotFoundError), opened(real.parent) as parent:
-            is_directory = stat.S_ISDIR(os.lstat(real.name, dir_fd=parent).st_mode)
-            if is_directory and not (self._left_out or self._is_lenient):
-                found = self._scan_once(parent, str(real))
-            else:
-                found = self._scan(parent, str(real)).entries
-            if top == str(real):
-                return found
-            return {rebased(each, str(real), top): entry for each, entry in found.items()}
-        return {}
-
-    def _scan_once(self, parent: int, real: str) -> dict[str, Entry]:
-        """Read a directory only if it has changed since an earlier step of the push has read it."""
-        stamp = stamp_of_trees([real])
-        with_room = None if stamp is None else (stamp, self._bytes_left, self._entries_left)
-        scan = briefly(("tree", real), with_room, partial(self._scan, parent, real))
-        self._bytes_left = scan.bytes_left
-        self._entries_left = scan.entries_left
-        return dict(scan.entries)
-
-    def _scan(self, parent: int, real: str) -> _Scan:
-        entries: dict[str, Entry] = {}
-        self._walk(parent, real, 0, entries)
-        return _Scan(entries, self._bytes_left, self._entries_left)
-
-    def parent(self, path: Path) -> Entry:
-        return self._entry(path.stat(), b"", path)
-
-    def _walk(self, parent: int, real: str, depth: int, entries: dict[str, Entry]) -> None:
-        """Add `real` and all below it to the `entries`.
-
-        This runs for each of 20,000 files, so it does without pathlib and context managers.
-        """
-        name = real.rpartition("/")[2]
-        if depth and real in self._left_out:
-            return
-        if not is_copyable_name(name):
-            raise InvalidConfiguration(
-                f"{printable(ascii(real))} has a name that is not text in one line",
-                hint="rename it",
-            )
-        self._entries_left -= 1
-        if self._entries_left < 0 or depth > MAX_DEPTH:
-            raise _too_large(real, f"{MAX_ENTRIES:,} entries or {MAX_DEPTH} levels")
-        try:
-            found = os.lstat(name, dir_fd=parent)
-            if stat.S_ISLNK(found.st_mode):
-                entries[real] = self._entry(found, os.readlink(os.fsencode(name), dir_fd=parent))
-            elif stat.S_ISDIR(found.st_mode):
-                self._directory(parent, real, depth, entries)
-            else:
-                entries[real] = self._file_or_cause(parent, real, found)
-        except OSError as error:
-            raise cannot_be(real, "read", error) from None
-
-    def _directory(self, parent: int, real: str, depth: int, entries: dict[str, Entry]) -> None:
-        with opened(real.rpartition("/")[2], parent) as directory:
-            entries[real] = self._entry(os.fstat(directory), b"", directory)
-            for inner in sorted(os.listdir(directory)):
-                # A unit's start gate is written by each node for itself.
-                if inner not in (DROP_IN_NAME, BYTECODE) and not is_hidden(inner):
-                    self._walk(directory, f"{real}/{inner}", depth + 1, entries)
-
-    def _file_or_cause(self, parent: int, real: str, found: os.stat_result) -> Entry:
-        try:
-            _require_ordinary(real, found)  # Opening a device can have effects.
-            return self._file(parent, real, found)
-        except (InvalidConfiguration, Permission) as error:
-            if not self._is_lenient:
-                raise
-            return self._entry(found, error.message.encode())
-
-    def _file(self, parent: int, real: str, found: os.stat_result) -> Entry:
-        if found.st_size > self._bytes_left:
-            raise _too_large(real, format_size(MAX_BYTES))
-        is_held = MAX_BYTES - self._bytes_left + found.st_size <= SMALL_BYTES
-        read = partial(self._read, parent, real, is_held=is_held)
-        if is_held:
-            entry = briefly(("file", real), stamp_of_entry(found), read)
-        else:
-            entry = described_once(real, found, read)
-        user = self._user(found.st_uid)
-        group = self._group(found.st_gid)
-        if entry.user != user or entry.group != group:  # An account was renamed since.
-            entry = replace(entry, user=user, group=group)
-        self._bytes_left -= len(entry.content)
-        if self._bytes_left < 0:
-            raise _too_large(real, format_size(MAX_BYTES))
-        return entry
-
-    def _read(self, parent: int, real: str, *, is_held: bool) -> Entry:
-        descriptor = os.open(real.rpartition("/")[2], READING, dir_fd=parent)
-        try:
-            found = os.fstat(descriptor)
-            _require_ordinary(real, found)
-            # `read` allocates all that it is asked for, and few files are larger than they say.
-            pieces = read_pieces(descriptor, self._bytes_left + 1, max(found.st_size, PAGE_BYTES))
-            content = b"".join(pieces) if is_held else OnDisk.of(pieces, real)
-            return recognized(self._entry(found, content, descriptor), found)
-        finally:
-            os.close(descriptor)
-
-    def _entry(
-        self, found: os.stat_result, content: Content, file: Path | int | None = None
-    ) -> Entry:
-        mode = found.st_mode if file is None else acl.narrowed(found.st_mode, file)
-        owners = self._user(found.st_uid), self._group(found.st_gid)
-        if stat.S_ISDIR(found.st_mode):
-            return Entry("directory", content, mode & MODES["directory"], *owners)
-        is_link = stat.S_ISLNK(found.st_mode)
-        return Entry("link" if is_link else "file", content, mode & MODES["file"], *owners)
-
-
-def _require_ordinary(real: str, found: os.stat_result) -> None:
-    if not stat.S_ISREG(found.st_mode):
-        raise InvalidConfiguration(
-            f"{real} is a socket, a pipe or a device, which cannot be copied",
-            hint="move it away, or name the other files one by one",
-        )
-    if found.st_mode & (stat.S_ISUID | stat.S_ISGID):
-        raise InvalidConfiguration(
-            f"{real} is setuid or setgid, which nefia never copies",
-            hint=f"chmod ug-s {shlex.quote(real)}",
-        )
-    if found.st_nlink > 1 and not is_protected(Path(real)):
-        raise Permission(
-            f"{real} is a hard link, which another user may have made to expose any file",
-            hint="replace it by a copy",
-        )
-
-
-def _too_large(real: str, limit: str) -> TooLarge:
-    return TooLarge(
-        f"with {real}, the files: of the services have more than {limit}",
-        hint="build an image of a larger application, and run it with kind: compose "
-        "(docs/guides/compose.md)",
-    )

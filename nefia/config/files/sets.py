@@ -11,7 +11,7 @@ The fields are part of the formats of pushes and backups.
 import os
 import re
 import stat
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import lru_cache
 from pathlib import Path
 from typing import Literal
@@ -145,10 +145,10 @@ class FileSet(msgspec.Struct, frozen=True):
 
     def with_contents(self, new: Callable[[str, Content], Content]) -> FileSet:
         """Return the set with another content for each file, given its path and its content."""
-        entries = {
-            path: replace(it, content=new(path, it.content)) if it.kind == "file" else it
-            for path, it in self.entries.items()
-        }
+        entries = dict(self.entries)
+        for path, entry in self.entries.items():
+            if entry.kind == "file" and (content := new(path, entry.content)) is not entry.content:
+                entries[path] = replace(entry, content=content)
         return replace(self, entries=entries)
 
     def followed(self, path: str) -> str:
@@ -164,10 +164,11 @@ class FileSet(msgspec.Struct, frozen=True):
         """Return the set for a node whose configuration directory is `new` instead of `old`."""
         if Path(old) == Path(new):
             return self
+        move = _mover(old, new)
         return replace(
             self,
-            paths=tuple(moved_path(path, old, new) for path in self.paths),
-            entries={moved_path(path, old, new): entry for path, entry in self.entries.items()},
+            paths=tuple(map(move, self.paths)),
+            entries={move(path): entry for path, entry in self.entries.items()},
             parents=self._moved_parents(old, new),
             validate=tuple(moved_path(word, old, new) for word in self.validate),
             env=tuple((name, moved_path(value, old, new)) for name, value in self.env),
@@ -201,6 +202,13 @@ def entries_of(sets: Iterable[FileSet]) -> dict[str, Entry]:
     for each in sets:
         found |= each.entries
     return found
+
+
+def differing(old: Mapping[str, Entry], new: Mapping[str, Entry]) -> list[str]:
+    """Return the paths that are changed, added or removed. Most of an application stays as it was,
+    so all else looks only at these."""
+    changed = [path for path, entry in new.items() if old.get(path) != entry]
+    return changed + [path for path in old if path not in new]
 
 
 def contents_of(sets: Iterable[FileSet]) -> dict[str, Content]:
@@ -254,5 +262,6 @@ def _mover(old: str | Path, new: str | Path) -> Callable[[str], str]:
     start_of_path = r"(?<![\w./-])"
     prefix = f"{Path(old)}/"
     pattern = re.compile(start_of_path + re.escape(prefix))
+    new_prefix = f"{Path(new)}/"
     # In a replacement that is a string, `re` would take a backslash for an escape.
-    return lambda text: pattern.sub(lambda _: f"{Path(new)}/", text) if prefix in text else text
+    return lambda text: pattern.sub(lambda _: new_prefix, text) if prefix in text else text

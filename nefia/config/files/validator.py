@@ -23,6 +23,7 @@ from nefia.base.text import printable
 from nefia.config.files import passed, view
 from nefia.config.files.changes import Change
 from nefia.config.files.places import failing_as
+from nefia.config.files.scans import look_again
 from nefia.config.files.sets import FileSet
 from nefia.config.schema.service_base import Declared
 from nefia.config.service_files import File
@@ -48,6 +49,7 @@ def run_validators(
         fingerprint = passed.fingerprint(files, sets, extra)
         if fingerprint not in known:
             run_validator(files, changes)
+            look_again()
             if records:
                 passed.remember(records, fingerprint)
 

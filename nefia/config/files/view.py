@@ -14,14 +14,14 @@ import signal
 import stat
 import struct
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
 import msgspec
 
 from nefia.base.accounts import other_groups
-from nefia.base.errors import NefiaError
+from nefia.base.errors import NefiaError, Permission
 from nefia.base.linux import checked
 from nefia.config.files.changes import Change
 from nefia.config.files.places import opened
@@ -63,18 +63,9 @@ class ViewOrder(msgspec.Struct, frozen=True):
 def execute(job: ViewOrder) -> str:
     """Replace this process by the validator, or return why that is impossible."""
     try:
-        read_only = _beyond_landlock(job.declared) if job.declared else []
-        if job.changes or read_only:
-            _enter_view(Path(job.root), {Path(each.path): each for each in job.changes})
-        for place in read_only:
-            _make_read_only(place)
+        enter(Path(job.root), job.changes, _beyond_landlock(job.declared) if job.declared else [])
     except NefiaError as error:
         return error.message
-    except OSError as error:
-        return (
-            "cannot create the mount namespace in which it would see the new files "
-            f"({error.strerror}); that needs root with CAP_SYS_ADMIN, or user namespaces"
-        )
     try:
         environment = job.inherited | _become(job.user, job.group) | job.environment
         if job.declared:
@@ -88,6 +79,20 @@ def execute(job: ViewOrder) -> str:
     except OSError as error:
         subject = job.directory if error.filename == job.directory else job.command[0]
         return f"{subject}: {error.strerror}"
+
+
+def enter(root: Path, changes: Sequence[Change], read_only: Sequence[str] = ()) -> None:
+    """Let this process see the machine as `changes` would leave it. Raises NefiaError."""
+    try:
+        if changes or read_only:
+            _enter_view(root, {Path(each.path): each for each in changes})
+        for place in read_only:
+            _make_read_only(place)
+    except OSError as error:
+        raise Permission(
+            "cannot create the mount namespace in which it would see the new files "
+            f"({error.strerror}); that needs root with CAP_SYS_ADMIN, or user namespaces"
+        ) from None
 
 
 def _enter_view(root: Path, changes: Mapping[Path, Change]) -> None:

@@ -37,6 +37,8 @@ from nefia.config.files import bytecode, writing
 from nefia.config.files.changes import Change
 from nefia.config.files.data import refuse
 from nefia.config.files.places import WRITER_DIRECTORY, failing_as, opened, resolve
+from nefia.config.files.scans import one_look
+from nefia.config.files.trees import WRITERS_RECORD, known
 from nefia.config.loader import services_in_text
 from nefia.config.parsing.reader import read_file
 from nefia.config.push import DIRECTORY
@@ -218,9 +220,11 @@ def serve(config_path: Path, state_dir: str | None, given: BinaryIO, answer: Bin
                 f"nefia-files@.service writes only for the daemon of {config_path}",
                 hint="give it the same --config as nefia.service",
             )
+        known.load(WRITERS_RECORD)
         staged = Writing(_own_settings(config_path, state_dir), request, WRITER_DIRECTORY)
         reply({})
         if request.is_check:
+            known.save(WRITERS_RECORD)
             outcome = "checked"
         elif _is_swap_wanted(given):
             outcome = f"changed {', '.join(staged.swap()) or 'nothing'}"
@@ -281,7 +285,7 @@ class Writing:
         plan = PushPlan.of(config, Bundle.decode(request.bundle))
         services = partial(services_in_text, config, plan.text)
         self._compile = partial(bytecode.compile_in_background, services, plan.file_sets, records)
-        with self._locked():
+        with self._locked(), one_look():
             _require_not_replayed(self._push, records / RECORD)
             absent = plan.absent_files()
             changes = writing.check(

@@ -35,7 +35,8 @@ from nefia.config.files.places import (
     opened,
     resolve,
 )
-from nefia.config.files.reading import current, directories_within
+from nefia.config.files.reading import current
+from nefia.config.files.scans import scan
 from nefia.config.files.sets import Entry, FileSet, is_within
 from nefia.config.files.validator import run_validators
 from nefia.config.schema.top_level import Config
@@ -96,7 +97,7 @@ class Staged:
         # version may still need the old mode, so such entries are written only with the swap.
         reowned = tuple(f"{change.path}/" for change in changes if change.keeps_content)
         self._late = [it for it in self._replacements if it.path.startswith(reowned)]
-        _tidy(self._directories | (_directories_of(sets) if config.cluster.may_lead else set()))
+        _tidy(self._directories | (_untidy(sets) if config.cluster.may_lead else set()))
         with ExitStack() as undo:
             undo.callback(self.discard)
             self._write([it for it in self._replacements if not it.path.startswith(reowned)])
@@ -245,15 +246,14 @@ def _rename(
             os.fsync(parent)
 
 
-def _directories_of(sets: Sequence[FileSet]) -> set[Path]:
+def _untidy(sets: Sequence[FileSet]) -> set[Path]:
     """Return the directories in which a crash may have left hidden names."""
     found: set[Path] = set()
-    for each in sets:
-        for path in each.paths:
-            with suppress(Permission, OSError):
-                real = resolve(path)
-                found.update(directories_within(each, path, real))
-                found.add(real.parent)
+    for path in (path for each in sets for path in each.paths):
+        with suppress(Permission, OSError):
+            real = resolve(path)
+            found.add(real.parent)
+            found.update(map(Path, scan(str(real)).untidy))
     return found
 
 

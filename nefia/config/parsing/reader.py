@@ -8,6 +8,7 @@ import re
 import unicodedata
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
 from typing import Any, NoReturn, assert_never
 lazy from difflib import get_close_matches
@@ -139,13 +140,20 @@ def _fail_on_syntax(text: str, error: MarkedYAMLError, report: Report) -> NoRetu
     )
 
 
-def _compose(text: str, report: Report) -> Node | None:
-    """Return the root node of the only document, or None if it is empty."""
+@lru_cache(4)
+def _root_of(text: str) -> Node | None:
+    """A push loads the same few texts dozens of times. Only `_entries` changes the nodes."""
     yaml = YAML(typ="rt", pure=True)
     yaml.composer.warn_double_anchors = False
     _bound_depth(yaml.composer)
+    root: Node | None = yaml.compose(text)
+    return root
+
+
+def _compose(text: str, report: Report) -> Node | None:
+    """Return the root node of the only document, or None if it is empty."""
     try:
-        root: Node | None = yaml.compose(text)
+        root = _root_of(text)
     except MarkedYAMLError as error:
         _fail_on_syntax(text, error, report)
     except ReaderError as error:

@@ -210,7 +210,7 @@ def _others(text: str) -> dict[str, Any]:
     return {key: _plain(value) for key, value in _parse(text).items() if key != "services"}
 
 
-@lru_cache(4)
+@lru_cache(16)
 def _parse(text: str) -> dict[str, Any]:
     """A push asks for the same texts a hundred times. Callers copy the result with `_plain`."""
     yaml = parser()

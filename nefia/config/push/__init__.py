@@ -6,7 +6,7 @@
 * `changes` describes that for the operator, without secrets.
 * `outline` finds the services that it changes, and `fallback` the way back if those fail.
 * `store` keeps bundles on disk, and installs a plan so that a crash leaves no half of it.
-* `bodies` keeps the contents of large bundles, which are never held in memory.
+* `content_store` keeps the contents of large bundles by digest. They are never held in memory.
 * `history` names, verifies and prunes the kept versions.
 * `installation` puts those steps together, and keeps what they overwrite.
 * `uploads` keeps a rollback from destroying what a service has stored among its files.

@@ -17,10 +17,11 @@ from nefia.base.text import format_size
 from nefia.config.files.body import Body, is_large
 from nefia.config.files.data import data_faults, refuse
 from nefia.config.files.reading import collect
+from nefia.config.files.scans import one_look
 from nefia.config.files.sets import FileSet
-from nefia.config.files.stamps import one_look
+from nefia.config.files.stamps import Brief
 from nefia.config.parsing.services_block import services_block
-from nefia.config.push.bodies import FORMAT_WITH_BODY, HEADER, Bodies
+from nefia.config.push.content_store import FORMAT_WITH_BODY, HEADER, ContentStore
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import (
     MAX_FILE_BYTES,
@@ -99,7 +100,16 @@ class Bundle(msgspec.Struct, frozen=True):
 
     @classmethod
     def decode(cls, data: bytes) -> Bundle:
-        """Undo `encode`. Raises NewerFormat and InvalidConfiguration."""
+        """Undo `encode`. Raises NewerFormat and InvalidConfiguration.
+
+        Each step of a push asks for two or three versions, so a large one is decoded only once.
+        """
+        if data[0] != FORMAT_WITH_BODY:
+            return cls._decode(data)
+        return _decoded.get(data, None, lambda: cls._decode(data))
+
+    @classmethod
+    def _decode(cls, data: bytes) -> Bundle:
         if data[0] not in (FORMAT, FORMAT_WITH_SETS, FORMAT_WITH_BODY):
             raise NewerFormat(
                 f"the pushed files have format {data[0]}, and this nefia knows {FORMAT_WITH_BODY}",
@@ -110,6 +120,9 @@ class Bundle(msgspec.Struct, frozen=True):
             return msgspec.msgpack.decode(memoryview(data)[start:], type=cls)
         except ValueError as error:
             raise InvalidConfiguration(f"the pushed files are corrupt: {error}") from None
+
+
+_decoded = Brief[Bundle](most=3)
 
 
 def check_audience(cluster_id: str) -> str:
@@ -144,7 +157,7 @@ def pack(
     bundle = Bundle(salt, directory, services, named, mode, collect(config), origin)
     data = _limited(bundle)
     if keeps_body and (body := bundle.body()):
-        Bodies(config.path).keep(body)
+        ContentStore(config.path).keep(body)
     return data
 
 

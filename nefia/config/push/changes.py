@@ -29,7 +29,7 @@ from nefia.base.encodings import decode_text
 from nefia.base.errors import NefiaError
 from nefia.base.text import format_size, printable
 from nefia.config.files.contents import Content, holds_private_key, mentions_private_key
-from nefia.config.files.sets import Entry, FileSet, entries_of, is_within
+from nefia.config.files.sets import Entry, FileSet, differing, entries_of, is_within
 from nefia.config.parsing.services_block import same
 from nefia.config.parsing.spelling import Spelled
 from nefia.config.push.plan import PushPlan
@@ -170,7 +170,7 @@ def private_differences(old: PushPlan, new: PushPlan) -> list[str]:
     """
     secret_paths = _secret_files(old, new)
     paths = [*map(str, old.files)]
-    paths += _differing(entries_of(old.file_sets), entries_of(new.file_sets))
+    paths += differing(entries_of(old.file_sets), entries_of(new.file_sets))
     before = _all_sides(old, paths, secret_paths)
     after = _all_sides(new, paths, secret_paths)
     compose_files = _compose_files(old)
@@ -313,12 +313,6 @@ def _of_file(file: File, is_tunnel: bool) -> _Side:
     return _Side("file", file.content, access, not (is_public or is_tunnel))
 
 
-def _differing(old: dict[str, Entry], new: dict[str, Entry]) -> list[str]:
-    """Most of an application stays as it was, so all else looks only at these paths."""
-    changed = [path for path, entry in new.items() if old.get(path) != entry]
-    return changed + [path for path in old if path not in new]
-
-
 def _sides(
     sets: Iterable[FileSet],
     paths: Sequence[str],
@@ -346,7 +340,7 @@ def _sets(
 ) -> Iterator[str]:
     old_entries = entries_of(before)
     new_entries = entries_of(after)
-    paths = _differing(old_entries, new_entries)
+    paths = differing(old_entries, new_entries)
     old = _sides(before, paths, secret_paths, mentions_private_key)
     new = _sides(after, paths, secret_paths, mentions_private_key)
     tops = [top for each in after for top in each.paths]

@@ -21,9 +21,9 @@ from nefia.config.kinds import kind_of
 from nefia.config.loader import load, services_in_text
 from nefia.config.push import bundle
 from nefia.config.push.bare_operators import require_no_bare_operator
-from nefia.config.push.bodies import body_named_by
 from nefia.config.push.bundle import Bundle, Origin, digest_of
 from nefia.config.push.changes import describe
+from nefia.config.push.content_store import body_named_by
 from nefia.config.push.fallback import NoWayBack, WayBack, way_back
 from nefia.config.push.history import History
 from nefia.config.push.installation import stored_plan
@@ -127,7 +127,7 @@ def draft_fallback(
     data = bundle.repack(back.bundle, source.salt, _origin(node_id, source))
     _require_signed_bytes(running, data, digest)
     if back.keeps_variables_of and (body := back.bundle.body()):
-        history.store.bodies.keep(body)
+        history.store.contents.keep(body)
     return back, data
 
 

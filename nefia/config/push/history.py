@@ -16,8 +16,8 @@ from attrs import evolve
 
 from nefia.base.errors import DataDamaged, NefiaError, NotFound
 from nefia.base.text import quoted
-from nefia.config.push.bodies import BodyName
 from nefia.config.push.bundle import KIND, Bundle, digest_of
+from nefia.config.push.content_store import BodyName
 from nefia.config.push.store import Kept, PushStore, Version
 from nefia.state.records import Statement
 from nefia.tls.operator_key import require_signed
@@ -127,7 +127,7 @@ class History:
             first_edit = 1 if base else 0  # The state before the first push is "0", not "0.1".
             edit = max((each.edit + 1 for each in same_base), default=first_edit)
             if body := state.body():
-                self.store.bodies.keep(body)
+                self.store.contents.keep(body)
             self.add(evolve(kept, edit=edit), data)
 
     def has_room_for(self, body: BodyName) -> bool:

@@ -17,8 +17,8 @@ from attrs import define, evolve
 from nefia.base.errors import Conflict, NefiaError
 from nefia.config.files import reading, writer
 from nefia.config.files.data import refuse
-from nefia.config.files.sets import Entry, FileSet, contents_of, entries_of
-from nefia.config.files.stamps import one_look
+from nefia.config.files.scans import one_look
+from nefia.config.files.sets import Entry, FileSet, contents_of, differing, entries_of
 from nefia.config.files.users import lineage
 from nefia.config.loader import services_in_text
 from nefia.config.push.bundle import Bundle, digest_of
@@ -120,7 +120,7 @@ class Installation:
         self.services = services_in_text(self.config, plan.text)
         self.replaced = {*map(str, writes)}
         coming = entries_of(plan.file_sets)
-        self.changed = {path for path in found | coming if found.get(path) != coming.get(path)}
+        self.changed = {*differing(found, coming)}
         tops = {top for path in self.changed for top in lineage(path)}
         self.changed_sets = {it.service for it in plan.file_sets if not tops.isdisjoint(it.paths)}
 

@@ -13,6 +13,7 @@ import msgspec
 from attrs import evolve
 
 from nefia.base.errors import NefiaError
+from nefia.config.files.reading import with_held_contents
 from nefia.config.kinds import kind_of
 from nefia.config.push.bundle import Bundle, digest_of
 from nefia.config.push.changes import describe
@@ -54,7 +55,9 @@ class Loaded:
             self._images = _images_of(config)
             self._outline = Outline.of(plan)
             earlier = [each for each in self._states.items() if each[0] != self._newest]
-            self._states = dict([*earlier[-1:], (self._newest, plan)])
+            if not is_pushed:
+                state = evolve(plan, file_sets=with_held_contents(plan.file_sets))
+                self._states = dict([*earlier[-1:], (self._newest, state)])
         if is_pushed:
             self._states = {}
 
@@ -100,10 +103,11 @@ class Loaded:
         """
         with suppress(NefiaError):
             new = PushPlan.of(config, Bundle.decode(pushed))
-            old = next((it for it in reversed(self._states.values()) if describe(it, new)), None)
+            states = reversed(self._states.items())
+            fingerprint, old = next((it for it in states if describe(it[1], new)), (b"", None))
             if old is None:
                 return None
-            if _fingerprint(old) == _fingerprint(PushPlan.present(config)):
+            if fingerprint == _fingerprint(PushPlan.present(config)):
                 return None  # The installation itself keeps what is still on disk.
             if is_edited(config, history, base, old):
                 return old.bundle(config)

@@ -3,11 +3,11 @@
 from collections.abc import Iterator
 from typing import Any, Self
 
-import msgspec
 from attrs import evolve, frozen
 
-from nefia.config.files.contents import Content, digest_of_content
-from nefia.config.files.sets import Entry, contents_of
+from nefia.config.files.body import Body, is_large
+from nefia.config.files.contents import Content
+from nefia.config.files.sets import Entry, contents_of, differing, entries_of
 from nefia.config.files.users import lineage
 from nefia.config.loader import services_in_text
 from nefia.config.parsing.services_block import same
@@ -26,18 +26,15 @@ class Outline:
     sections: dict[str, Any]
     """The settings of each service, by its name."""
     files: dict[str, bytes]
-    entries: dict[str, bytes]
-    """Those of `files:`. Only they can be deleted by a push."""
+    entries: dict[str, Entry]
+    """Those of `files:`, without their contents. Only they can be deleted by a push."""
 
     @classmethod
     def of(cls, plan: PushPlan) -> Self:
         sections = {str(it.get("name")): it for it in plan.services() if isinstance(it, dict)}
         files = {str(path): digest_of(file.content) for path, file in plan.files.items()}
-        entries = {
-            path: _digest_of_entry(entry)
-            for each in plan.file_sets
-            for path, entry in each.entries.items()
-        }
+        sets = plan.file_sets if is_large(plan.file_sets) else Body(plan.file_sets).described_sets()
+        entries = entries_of(sets)
         return cls(sections, files, entries)
 
     def changed_by(self, config: Config, plan: PushPlan) -> set[str]:
@@ -46,7 +43,7 @@ class Outline:
         names = self.sections.keys() | new.sections.keys()
         changed = {it for it in names if not same(self.sections.get(it), new.sections.get(it))}
         paths = {path for path, _ in new.files.items() - self.files.items()}
-        paths |= {path for path, _ in new.entries.items() ^ self.entries.items()}
+        paths.update(differing(self.entries, new.entries))
         services = services_in_text(config, plan.text)
         changed |= graph_of(services).using(paths)
         changed_and_above = {top for path in paths for top in lineage(path)}
@@ -100,12 +97,6 @@ def _migrate_of(plan: PushPlan, name: str) -> list[Any]:
     sections = (it for it in plan.services() if isinstance(it, dict) and it.get("name") == name)
     section = next(sections, {})
     return [section.get("migrate"), section.get("directory")]
-
-
-def _digest_of_entry(entry: Entry) -> bytes:
-    """It is the same whether or not the content is held in memory."""
-    facts = entry.kind, digest_of_content(entry.content), entry.mode, entry.user, entry.group
-    return digest_of(msgspec.msgpack.encode(facts))
 
 
 def _paths_of(config: Config, plan: PushPlan, service: ServiceConfig) -> Iterator[str]:

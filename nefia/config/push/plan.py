@@ -12,7 +12,7 @@ import shutil
 from collections.abc import Container, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 from attrs import evolve, frozen
@@ -25,18 +25,18 @@ from nefia.base.secret_files import UnusableFile
 from nefia.base.text import format_size
 from nefia.config.environment import with_env_file
 from nefia.config.files import reading
-from nefia.config.files.body import is_large
+from nefia.config.files.body import Body, is_large
 from nefia.config.files.data import DataRules, data_in
 from nefia.config.files.named import with_named_files
 from nefia.config.files.sets import FileSet, entries_of
-from nefia.config.files.stamps import briefly
+from nefia.config.files.stamps import Brief
 from nefia.config.kinds import problems
 from nefia.config.loader import load
 from nefia.config.parsing.services_block import services_block, services_in, with_services_of
 from nefia.config.parsing.writer import move_paths, with_paths
 from nefia.config.privacy import OWNER_AND_GROUP
-from nefia.config.push.bodies import Bodies
 from nefia.config.push.bundle import Bundle, digest_of
+from nefia.config.push.content_store import ContentStore
 from nefia.config.push.replaced_keys import require_no_own_tunnel, require_no_replaced_key
 from nefia.config.schema.compose import ComposeConfig, companion_files, sections_of_projects
 from nefia.config.schema.top_level import Config
@@ -60,6 +60,16 @@ from nefia.config.validation.service_programs import missing_programs
 
 TRIAL_DIRECTORY = "push-check"
 """A directory in the state directory, which has the new files while they are validated."""
+
+
+class Validated(NamedTuple):
+    """A plan as the daemon would load it, and what would keep its services from running here."""
+
+    config: Config
+    missing: list[str]
+    """A clause for each program or file that neither this machine nor the plan has."""
+    problems: list[str]
+    missing_links: list[HookLinkMissing]
 
 
 @frozen
@@ -206,12 +216,8 @@ class PushPlan:
             _require_writable(path)
         return real
 
-    def validate(self, config: Config) -> tuple[Config, list[str], list[HookLinkMissing]]:
-        """Load the plan as the daemon would, from a copy. Raises InvalidConfiguration.
-
-        Returns the result, what it is `lacking` apart from the plan's own files, and the
-        interfaces that its hooks miss here.
-        """
+    def validate(self, config: Config) -> Validated:
+        """Load the plan as the daemon would, from a copy. Raises InvalidConfiguration."""
         assert config.path is not None
         trial = config.state_dir.absolute() / TRIAL_DIRECTORY
         directory = directory_of(config)
@@ -235,8 +241,12 @@ class PushPlan:
                 copy_of(path).chmod(file.mode)
             loaded = self._with_env_files(_load(config, copy_of(draft)))
             arriving = _Arriving({*map(str, self.files), *entries_of(self.file_sets)})
-            missing = [each.replace(str(trial), "") for each in lacking(loaded, arriving)]
-            return loaded, missing, missing_links(config.node_id, loaded.services)
+            return Validated(
+                loaded,
+                [each.replace(str(trial), "") for each in missing_files(loaded, arriving)],
+                [each.replace(str(trial), "") for each in problems(loaded.services)],
+                missing_links(config.node_id, loaded.services),
+            )
         except InvalidConfiguration as error:
             raise InvalidConfiguration(error.message.replace(str(trial), "")) from None
         except OSError as error:
@@ -302,6 +312,11 @@ class PushPlan:
         return [path for each in sets for path in each.paths if path not in listed]
 
 
+_names = Brief[tuple[bytes, bytes]](most=3)
+"""The name of the body of some sets, and a digest of the sets themselves."""
+_converted = Brief[tuple[FileSet, ...]](most=3)
+
+
 def _sets_here(config: Config, bundle: Bundle) -> tuple[FileSet, ...]:
     """Return a stored bundle's sets with this node's paths, also for the contents in its body.
 
@@ -312,10 +327,15 @@ def _sets_here(config: Config, bundle: Bundle) -> tuple[FileSet, ...]:
     def converted() -> tuple[FileSet, ...]:
         return _moved(located_sets(config, bundle), bundle.directory, here)
 
+    def names() -> tuple[bytes, bytes]:
+        return Body(bundle.file_sets).name, digest_of(msgspec.msgpack.encode(bundle.file_sets))
+
     if not is_large(bundle.file_sets):
         return converted()
-    key = "sets", digest_of(msgspec.msgpack.encode(bundle.file_sets)), bundle.directory, here
-    return briefly(key, os.path.realpath(here), converted)
+    assert config.path is not None
+    name, sets_digest = _names.get(id(bundle.file_sets), bundle.file_sets, names)
+    place = ContentStore(config.path).place_of(name)
+    return _converted.get((sets_digest, bundle.directory, here), place, converted)
 
 
 def _moved(sets: Iterable[FileSet], there: str, here: str | Path) -> tuple[FileSet, ...]:
@@ -328,7 +348,7 @@ def located_sets(config: Config, bundle: Bundle) -> tuple[FileSet, ...]:
     if body is None:
         return bundle.file_sets
     assert config.path is not None
-    return body.sets_at(os.path.realpath(Bodies(config.path).path_of(body.name)))
+    return ContentStore(config.path).located(body)
 
 
 @frozen
@@ -341,11 +361,11 @@ class _Arriving:
         return path in self.brought and not os.path.exists(str(path))
 
 
-def lacking(config: Config, arriving: Container[str] = ()) -> list[str]:
+def missing_files(config: Config, arriving: Container[str] = ()) -> list[str]:
     """Return a clause for each needed program or file that is missing, and not `arriving`."""
     paths = [path for path in missing_hook_files(config) if str(path) not in arriving]
     files = [f"{path}, which a hook reads, does not exist" for path in paths]
-    return missing_programs(config.services, arriving) + files + problems(config.services)
+    return missing_programs(config.services, arriving) + files
 
 
 def current(path: Path, wanted: File) -> File | None:

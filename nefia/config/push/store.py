@@ -24,7 +24,7 @@ from attrs import frozen
 from nefia.base.atomic_files import sync_directory
 from nefia.base.errors import Permission
 from nefia.config.push import BUNDLE, DIRECTORY
-from nefia.config.push.bodies import Bodies, BodyName, body_named_in
+from nefia.config.push.content_store import BodyName, ContentStore, body_named_in
 from nefia.config.service_files import File
 from nefia.tls.keystore import write_file
 
@@ -73,7 +73,7 @@ class PushStore:
 
     def __init__(self, config_path: Path) -> None:
         self._directory = Path(os.path.abspath(config_path)).with_name(DIRECTORY)
-        self.bodies = Bodies(config_path)
+        self.contents = ContentStore(config_path)
 
     def installed(self) -> Version:
         """Return the version of the files. An unreadable record counts as none."""
@@ -95,6 +95,13 @@ class PushStore:
 
     def body_of(self, version: Version) -> BodyName | None:
         return body_named_in(self._directory / (_stem(version) + BUNDLE))
+
+    def with_body(self, name: bytes) -> bytes | None:
+        """Return any stored bundle that names this body, or None."""
+        for path in self._directory.glob(f"*{BUNDLE}"):
+            if (body := body_named_in(path)) and body.digest == name:
+                return self._read(path.name)
+        return None
 
     def keep(self, version: Version, data: bytes) -> None:
         """Store a bundle durably, until `forget` or `tidy`."""
@@ -152,7 +159,7 @@ class PushStore:
                 is_past = int(each.name.partition("-")[0]) < installed
                 if is_past and not each.with_suffix(DESCRIPTION).exists():
                     each.unlink()
-        self.bodies.sweep()
+        self.contents.sweep()
 
     def pending(self) -> bytes | None:
         """Return the push that this node has begun and not finished, if there is one."""

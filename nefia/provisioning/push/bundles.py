@@ -5,27 +5,38 @@ The operator has signed its digest, so it can be fetched from any member. It may
 no witness gets it.
 """
 
-from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
 import trio
 
-from nefia.base.errors import NefiaError, NotFound, PeerUnreachable, Permission
-from nefia.config.files.body import Body
-from nefia.config.push.bodies import BodyName, body_named_by
+from nefia.base.errors import InvalidArgument, NefiaError, NotFound, PeerUnreachable, Permission
+from nefia.config.files.body import Body, Stretch
+from nefia.config.files.stamps import Brief
 from nefia.config.push.bundle import MAX_BUNDLE_BYTES, Bundle, digest_of
+from nefia.config.push.content_store import Intake, body_named_by
 from nefia.config.push.history import History
 from nefia.config.push.store import PushStore, Version
 from nefia.node.node import Node
 from nefia.provisioning.clocks_and_io import Surroundings
 from nefia.provisioning.push import messages
-from nefia.provisioning.push.messages import CHUNK_BYTES, UNREACHABLE, Answer, Fetch, FetchBody
+from nefia.provisioning.push.messages import (
+    CHUNK_BYTES,
+    MAX_STRETCHES,
+    UNREACHABLE,
+    Answer,
+    Fetch,
+    FetchBody,
+    FetchStretches,
+)
 
 FETCH_SECONDS = 10.0
 """The time limit for one chunk of a bundle."""
+
+_sent = Brief[Body](most=2)
+"""The bodies of which other members fetch parts."""
 
 
 class Bundles:
@@ -84,7 +95,7 @@ class Bundles:
     async def whole(self, version: Version) -> bytes | None:
         """Return a bundle if it is stored here, with its body. Raises NefiaError."""
         data = await self.on_disk(self.stored, version)
-        return data if data and not await self._lacking_body(data) else None
+        return data if data and await self._has_body_of(data) else None
 
     def stored(self, version: Version) -> bytes | None:
         data = self.store.bundle(version)
@@ -132,62 +143,63 @@ class Bundles:
         return data
 
     async def fetch_body_from(self, peer: str, data: bytes) -> None:
-        """Store the body of a bundle, if it has one that is not here. Raises like `fetch_from`."""
-        if not body_named_by(data):
-            return
-        bodies = self.store.bodies
+        """Store the contents of a bundle's body that are not here. Raises like `fetch_from`."""
         async with self._one_body:
-            if (body := await self._lacking_body(data)) is None:
+            if await self._has_body_of(data):
                 return
-            unfinished = await self._in_thread(bodies.begin, body)
+            body = await self._in_thread(_body_of, data)
+            intake = await self._in_thread(self.store.contents.begin, body)
             try:
-                await self._fill(unfinished, body, peer)
-                await self._in_thread(bodies.finish, unfinished, body)
-            except NefiaError:  # After a cancellation, `Bodies.sweep` deletes it.
-                with suppress(NefiaError):
-                    await self._in_thread(unfinished.unlink)
-                raise
+                while intake.wanted:
+                    stretches = await self._in_thread(_next_stretches, body, intake)
+                    piece = await self._ask_for(peer, body.name, stretches)
+                    if not piece:
+                        raise NotFound("it has only a part of them")
+                    await self._in_thread(intake.write, piece)
+                await self._in_thread(intake.finish)
+            finally:
+                await self._in_thread(intake.discard)
 
-    async def _fill(self, unfinished: Path, body: Body, peer: str) -> None:
-        """Write a body. What the installed version has too is copied here, and not fetched."""
-        bodies = self.store.bodies
-        installed = await self._in_thread(self._installed_body)
-        shared = deque(await self._in_thread(body.shared_with, installed) if installed else ())
-        size = 0
-        while size < body.size:
-            if installed and shared and shared[0].start <= size:
-                size = await self._in_thread(bodies.extend_from, unfinished, installed, shared)
-                continue
-            request = FetchBody(body.name, size)
-            piece = (await messages.ask(self._node(), peer, request, FETCH_SECONDS)).data
-            if len(piece) < min(CHUNK_BYTES, body.size - size):
-                raise NotFound("it has only a part of them")
-            await self._in_thread(bodies.extend, unfinished, piece)
-            size += len(piece)
+    async def _ask_for(self, peer: str, name: bytes, stretches: Sequence[Stretch]) -> bytes:
+        """Return the stretches of a body one after the other, or only the beginning of that."""
+        node = self._node()
+        if node.calls.knows(peer, messages.CALLS[FetchStretches]):
+            request = FetchStretches(name, tuple(stretches))
+            return (await messages.ask(node, peer, request, FETCH_SECONDS)).data
+        first = stretches[0][0]
+        chunk = (await messages.ask(node, peer, FetchBody(name, first), FETCH_SECONDS)).data
+        return b"".join(chunk[start - first : end - first] for start, end in stretches)
 
-    def _installed_body(self) -> Body | None:
-        """Return the body of the installed version, if that has one, and it is whole."""
-        data = self.stored(self.store.installed())
-        body = Bundle.decode(data).body() if data else None
-        return body if body and self.store.bodies.has(body) else None
-
-    async def _lacking_body(self, data: bytes) -> Body | None:
-        def lacking(name: BodyName) -> Body | None:
-            if self.store.bodies.was_verified(name.digest):  # That spares the decoding.
-                return None
-            body = Bundle.decode(data).body()
-            return None if body is None or self.store.bodies.has(body) else body
-
+    async def _has_body_of(self, data: bytes) -> bool:
         name = body_named_by(data)
-        return await self._in_thread(lacking, name) if name else None
+        return name is None or await self._in_thread(self.store.contents.has, name.digest)
 
-    async def send_body(self, peer: str, name: bytes, offset: int) -> Answer:
-        """Answer a `FetchBody`. Raises NotFound and Permission."""
+    async def scrub(self, data: bytes | None) -> None:
+        """After a failure with this bundle, delete its corrupt contents, so that a retry works."""
+        if data and body_named_by(data):
+            with suppress(NefiaError):
+                await self._in_thread(lambda: self.store.contents.scrub(_body_of(data)))
+
+    async def send_body(self, peer: str, name: bytes, stretches: Sequence[Stretch]) -> Answer:
+        """Answer a request for parts of a body. Raises NefiaError."""
         self.require_may_lead(peer)
-        piece = await self._in_thread(self.store.bodies.piece, name, offset)
-        if piece is None:
-            raise NotFound("it does not have them")
-        return Answer(data=piece)
+        if sum(max(end - start, 0) for start, end in stretches) > CHUNK_BYTES:
+            raise InvalidArgument("that is more than one chunk")
+        offered = [
+            it for it in self.offered.values() if (of := body_named_by(it)) and of[0] == name
+        ]
+        contents = self.store.contents
+
+        def located() -> Body:
+            data = offered[0] if offered else self.store.with_body(name)
+            if data is None:
+                raise NotFound("it does not have them")
+            return Body(contents.located(_body_of(data)))
+
+        def read() -> bytes:
+            return _sent.get(name, contents.place_of(name), located).read(stretches)
+
+        return Answer(data=await self._in_thread(read))
 
     async def send(self, peer: str, version: Version, offset: int) -> Answer:
         """Answer a `Fetch`. Raises NotFound and Permission."""
@@ -197,3 +209,26 @@ class Bundles:
         if data is None:
             raise NotFound("it does not have them")
         return Answer(data=data[offset : offset + CHUNK_BYTES])
+
+
+def _body_of(data: bytes) -> Body:
+    return Body(Bundle.decode(data).file_sets)
+
+
+def _next_stretches(body: Body, intake: Intake) -> list[Stretch]:
+    """Return where the next chunk of what an intake wants lies in the body."""
+    found: list[Stretch] = []
+    room = CHUNK_BYTES
+    written = intake.offset
+    for digest in intake.wanted:
+        start = body.offsets[digest] + written
+        count = min(len(body.contents[digest]) - written, room)
+        if found and found[-1][1] == start:
+            found[-1] = found[-1][0], start + count
+        else:
+            found.append((start, start + count))
+        room -= count
+        written = 0
+        if room == 0 or len(found) == MAX_STRETCHES:
+            break
+    return found

@@ -14,8 +14,8 @@ import structlog
 import trio
 
 from nefia.base.errors import NefiaError, NotFound, PeerUnreachable, Permission
-from nefia.config.push.bodies import body_named_by
 from nefia.config.push.bundle import Bundle
+from nefia.config.push.content_store import body_named_by
 from nefia.config.push.history import KEPT_VERSIONS, History
 from nefia.config.push.store import Kept, Version
 from nefia.node.node import Node

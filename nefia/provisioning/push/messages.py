@@ -19,6 +19,8 @@ from nefia.state.records import Statement
 
 CHUNK_BYTES = PIECE_BYTES
 MAX_REQUEST_BYTES = 4096
+MAX_STRETCHES = 300
+"""So many fit into one request."""
 MAX_ANSWER_BYTES = CHUNK_BYTES + 4096
 UNREACHABLE = (PeerUnreachable, OutcomeUnknown)
 """The errors of a member that has not answered."""
@@ -81,10 +83,18 @@ class Fetch:
 
 @frozen
 class FetchBody:
-    """Like `Fetch`, for the body of a large bundle."""
+    """Like `Fetch`, for the body of a large bundle. nefia 0.11.0 knows only this request for it."""
 
     name: bytes
     offset: int
+
+
+@frozen
+class FetchStretches:
+    """Answer with the `data` of these parts of a body. Together they fit into one chunk."""
+
+    name: bytes
+    stretches: tuple[tuple[int, int], ...]
 
 
 @frozen
@@ -129,7 +139,7 @@ REVIEW = Call(
     max_answer_bytes=2 * MAX_ANSWER_BYTES,
 )
 
-Request: TypeAlias = Store | Fetch | FetchBody | Await | Confirm
+Request: TypeAlias = Store | Fetch | FetchBody | FetchStretches | Await | Confirm
 CALLS: dict[type[Request], Call[Any, Answer]] = {
     kind: Call(
         number,
@@ -146,6 +156,7 @@ CALLS: dict[type[Request], Call[Any, Answer]] = {
         (23, Await, 3),
         (60, Confirm, 4),
         (71, FetchBody, 12),
+        (73, FetchStretches, LEVEL_OF_0_12),
     )
 }
 

@@ -45,11 +45,13 @@ from nefia.provisioning.push.bundles import Bundles
 from nefia.provisioning.push.collector import Collector
 from nefia.provisioning.push.installer import Installer
 from nefia.provisioning.push.messages import (
+    CHUNK_BYTES,
     Answer,
     Await,
     Confirm,
     Fetch,
     FetchBody,
+    FetchStretches,
     Findings,
     Request,
     Review,
@@ -243,6 +245,7 @@ class Receiver:
             problem = "; ".join(filter(None, (first_line, error.hint)))
             if problem != self.problem:
                 _log.warning("push_not_installed", version=version.number, reason=problem)
+                await self.bundles.scrub(await self.bundles.on_disk(self.bundles.stored, version))
             self.problem = problem
         else:
             if self.in_force == version:
@@ -309,7 +312,9 @@ class Receiver:
             case Fetch(number, digest, offset):
                 return await self.bundles.send(peer, Version(number, digest), offset)
             case FetchBody(name, offset):
-                return await self.bundles.send_body(peer, name, offset)
+                return await self.bundles.send_body(peer, name, [(offset, offset + CHUNK_BYTES)])
+            case FetchStretches(name, stretches):
+                return await self.bundles.send_body(peer, name, stretches)
             case Await(number):
                 return await self._await(number)
             case Confirm(number):
@@ -337,6 +342,13 @@ class Receiver:
 
     async def _review_push(self, peer: str, statement: Statement) -> Findings:
         data = await self.bundles.fetch(version_of(statement), [peer])
+        try:
+            return await self._review_bundle(peer, statement, data)
+        except NefiaError:
+            await self.bundles.scrub(data)
+            raise
+
+    async def _review_bundle(self, peer: str, statement: Statement, data: bytes) -> Findings:
         node = self._node()
         # A rollback on the leader is meant to undo the edits there.
         reviewer = self._reviewer(keeps_edits=node.node_id == node.leader_id != peer)

@@ -20,7 +20,7 @@ from nefia.config import Config
 from nefia.config.data_places import Place, layout_of
 from nefia.config.kinds import problems
 from nefia.config.push.draft import Draft
-from nefia.config.push.plan import lacking
+from nefia.config.push.plan import missing_files
 from nefia.config.service_files import files_in_keys
 from nefia.config.validation.cluster import why_restart_needed
 from nefia.config.validation.ownership import check_ownership
@@ -47,13 +47,17 @@ def new_obstacles(
     edited: Container[Path] = (),
     faults: Iterable[Fault] = (),
 ) -> list[str]:
-    """Return the obstacles that `pushed` adds. `missing` is the result of `lacking` for `pushed`.
+    """Return the obstacles that `pushed` adds. `missing` is what its validation has found.
 
     An obstacle that the node has already must not block a push that fixes something else. But the
     operator edits files in place, so a fault in the `edited` files is new although it is on disk.
     `faults` were found in the pushed files, whose trial copies are gone by now.
     """
-    known = {*lacking(running), *missing_interfaces(running.services)}
+    known = {
+        *missing_files(running),
+        *problems(running.services),
+        *missing_interfaces(running.services),
+    }
     edited_services = [
         service
         for service in running.services

@@ -8,7 +8,7 @@ from nefia.base.errors import InvalidConfiguration
 from nefia.base.text import printable
 from nefia.config import Config
 from nefia.config.files.data import MAX_NAMED, refuse
-from nefia.config.files.stamps import one_look
+from nefia.config.files.scans import one_look
 from nefia.config.push import amendments, local_changes, uncopied
 from nefia.config.push.bundle import Bundle
 from nefia.config.push.changes import describe
@@ -53,10 +53,11 @@ class Reviewer:
         plan = PushPlan.of(config, bundle)
         plan.writes(config)
         refuse(plan.data(config))
-        pushed, lacking, faults = plan.validate(config)
+        pushed, missing, problems, faults = plan.validate(config)
         present = PushPlan.present(config, plan)
-        if obstacles := new_obstacles(config, pushed, lacking, self.loaded.edited(present), faults):
-            is_missing = any(each.endswith("does not exist") for each in obstacles)
+        edited = self.loaded.edited(present)
+        if obstacles := new_obstacles(config, pushed, missing + problems, edited, faults):
+            is_missing = any(each in missing for each in obstacles)
             hint = "create it there, or name it in the service's files: to have it copied"
             raise InvalidConfiguration("\n".join(obstacles), hint=hint if is_missing else "")
         findings = self._differences(bundle, present, plan)
@@ -68,7 +69,7 @@ class Reviewer:
         """`files` are all that this node takes from the bundle."""
         coming, lines = amendments.review(self.config, bundle, files)
         whole = PushPlan.of(self.config, bundle)
-        pushed, _, _ = whole.validate(self.config)
+        pushed = whole.validate(self.config).config
         findings = self._with_surroundings(Findings(tuple(lines)), bundle, whole, pushed)
         return Reviewed(evolve(coming, files=files, file_sets=()), self.config, findings)
 

@@ -131,6 +131,7 @@ class Sender:
             if isinstance(each, NefiaError) and not isinstance(each, UNREACHABLE)
         }
         if refusals:
+            await self._bundles.scrub(drafted.data)  # This node may have sent a corrupt content.
             hint = "fix that, and run the command again"
             if name := source.rollback_of:
                 # A kept version cannot be edited, and an earlier release may have accepted it.

@@ -39,14 +39,14 @@ async def test_a_server_that_was_down_gets_the_bodies_and_can_roll_back(three):
 
     await three.push("n3", rollback_of="1")
     assert [code_on(three, name) for name in ("n1", "n2", "n3")] == ["a"] * 3
-    assert len([*three.directory("n3").glob(".push/*.body")]) == 2
+    assert len([*three.directory("n3").glob(".push/contents/*")]) == 2
 
 
 @pytest.mark.release
 async def test_a_corrupt_body_is_fetched_again(three):
     deploy(three, "a")
     await three.check("n1")
-    [stored] = three.directory("n2").glob(".push/*.body")
+    [stored] = three.directory("n2").glob(".push/contents/*")
     stored.write_text("b" * 200)
     await three.push("n1")
     assert code_on(three, "n2") == "a"
@@ -75,8 +75,10 @@ async def test_a_witness_gets_no_body(machines):
     await machines.until(lambda: machines.starts)
     deploy(machines, "a")
     await machines.push("n1")
-    [stored] = machines.directory("n1").glob(".push/*.body")
+    [stored] = machines.directory("n1").glob(".push/*.index")
     bundles = machines.daemons["n1"].receiver.bundles
-    assert (await bundles.send_body("n2", bytes.fromhex(stored.stem), 0)).data == b"a" * 200
+    assert (
+        await bundles.send_body("n2", bytes.fromhex(stored.stem), [(0, 200)])
+    ).data == b"a" * 200
     with pytest.raises(Permission):
-        await bundles.send_body("n3", bytes.fromhex(stored.stem), 0)
+        await bundles.send_body("n3", bytes.fromhex(stored.stem), [(0, 200)])
