@@ -6,8 +6,10 @@ import subprocess
 import pytest
 
 from nefia.base.feature_levels import BEFORE_UPGRADE
+from tests import ROOT
 from tests.manual.pages import program
 
+SCRIPT = ROOT / "docs/examples/upgrade.sh"
 SSH = """#!/bin/sh
 case $* in
     *dpkg-deb*) if [ -e refusal ]; then cat refusal >&2; exit 2; fi; [ ! -e notes ] || cat notes ;;
@@ -18,13 +20,17 @@ esac
 
 
 def upgrade(directory, *options):
-    script = program("docs/operate/upgrading.md", "upgrade.sh")
+    script = SCRIPT.read_text()
     for name, text in {"upgrade.sh": script, "sleep": "#!/bin/sh\n", "ssh": SSH}.items():
         (directory / name).write_text(text)
         (directory / name).chmod(0o755)
     environment = os.environ | {"PATH": f"{directory}:{os.environ['PATH']}"}
     argv = ["./upgrade.sh", *options, os.devnull, "node-1"]
     return subprocess.run(argv, cwd=directory, env=environment, capture_output=True, text=True)
+
+
+def test_the_upgrade_page_shows_the_whole_file():
+    assert program("docs/operate/upgrading.md", "upgrade.sh") == SCRIPT.read_text()
 
 
 @pytest.mark.parametrize("options", [(), ("--yes",)])

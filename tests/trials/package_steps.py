@@ -13,7 +13,6 @@ from tests.lab.machines.base import Machine
 from tests.lab.machines.images import INSTALL, cached_layer, run_in
 from tests.lab.machines.nspawn import base_image
 from tests.lab.site import Site
-from tests.manual.pages import program
 from tools.debian_package import ROOT
 
 EXEMPTION = "etc/needrestart/conf.d/nefia-units.conf"
@@ -55,7 +54,7 @@ def upgrade(site: Site, package: Path, *options: str, check: bool = True) -> Com
     cases = (f'{m}) shift; exec {shlex.join(m.prefix)} sh -c "$*";;' for m in site.machines)
     scripts = {
         "ssh": "\n".join(("#!/bin/sh", "case $1 in", *cases, "*) exit 255;;", "esac")),
-        "upgrade.sh": program("docs/operate/upgrading.md", "upgrade.sh"),
+        "upgrade.sh": (ROOT / "docs/examples/upgrade.sh").read_text(),
     }
     for name, text in scripts.items():
         (site.directory / name).write_text(text)
