@@ -22,7 +22,7 @@ from tests.portal.browser import Browser
 
 PAGE = "docs/start/first-hub.md"
 INSTALL, SETUP, JOIN, CONNECT, SCRIPTED = [c for block in blocks(PAGE) for c, _ in commands(block)]
-[DIALOGUE] = [block.text for block in blocks(PAGE) if block.kind == "text"]
+[DIALOGUE] = [block.text for block in blocks(PAGE) if "[Y/n]" in block.text]
 APT_OPTIONS = "--yes --no-install-recommends wireguard-go"
 
 

@@ -90,7 +90,8 @@ def company() -> Iterator[Company]:
 
 def dialogue_of(image: Image) -> str:
     """Return the questions of its `nefia setup` with the answers, from its own manual."""
-    [shown] = re.findall(r"(?s)```text\n(.*?)```", (image.checkout / first_hub.PAGE).read_text())
+    texts = re.findall(r"(?s)```text\n(.*?)```", (image.checkout / first_hub.PAGE).read_text())
+    [shown] = [each for each in texts if "[Y/n]" in each]
     return shown
 
 
