@@ -52,7 +52,7 @@ def test_an_exception_closes_payroll(debian_site: Site, timeouts):
 
     hub.type(f"nefia tunnel access allow staff any {OFFICE} --reset-exceptions")
     at_leisure(lambda: reached() == [WIKI, PAYROLL], "payroll is open again")
-    [example] = blocks("docs/guides/access-rules.md")
+    [example] = [each for each in blocks("docs/guides/access-rules.md") if each.kind == "sh"]
     for command, _ in commands(example):
         hub.type(command)
     assert PAYROLL not in reached()
