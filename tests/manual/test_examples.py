@@ -361,6 +361,11 @@ def connection_log(reader: Reader, site: Site) -> None:
 
 
 @scenario
+def people(reader: Reader, site: Site) -> None:
+    set_up_hub(reader)
+
+
+@scenario
 def firewalls(reader: Reader, site: Site) -> None:
     set_up_hub(reader)
     reader.follow()
