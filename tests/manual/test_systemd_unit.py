@@ -70,7 +70,7 @@ def test_a_systemd_unit(site):
 
 
 def test_an_edited_file_reloads_its_unit(site):
-    [example] = blocks("docs/guides/files.md")
+    [example] = [each for each in blocks("docs/guides/files.md") if each.kind == "yaml"]
     etc = site.directory / "haproxy"
     served = site.directory / "served"
     (etc / "errors").mkdir(parents=True)
