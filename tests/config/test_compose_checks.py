@@ -301,9 +301,9 @@ def test_the_advised_key_accepts_the_data(directory, key):
         assert local_data.undeclared(evolve(SHOP, accept_local_data=accepted), project) == []
 
 
-def test_the_guide_names_each_supported_key():
-    guide = (ROOT / "docs/guides/compose.md").read_text()
-    named = re.findall(r"`([\w*]+)[`:]", guide)
+def test_the_reference_names_each_supported_key():
+    reference = (ROOT / "docs/reference/compose-projects.md").read_text()
+    named = re.findall(r"`([\w*]+)[`:]", reference)
     assert [key for key in sorted(PART_KEYS) if not any(fnmatch(key, it) for it in named)] == []
 
 
