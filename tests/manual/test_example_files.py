@@ -7,7 +7,7 @@ from tests.manual.contents import MANUAL
 from tests.manual.pages import blocks
 
 EXAMPLES = ROOT / "docs/examples"
-SHOWN_WHOLE = ("dumps", "litestream", "patroni")
+SHOWN_WHOLE = ("django", "dumps", "litestream", "patroni")
 
 
 @pytest.mark.parametrize("recipe", SHOWN_WHOLE)
