@@ -15,6 +15,7 @@ FILES = {
     "docs/guides/compose.md": "tests/trials/compose/test_life.py",
     "docs/guides/data.md": "tests/trials/data/shop.py",
     "docs/guides/databases.md": "tests/trials/databases/steps.py",
+    "docs/guides/fastapi.md": "tests/trials/databases/test_fastapi.py",
     "docs/guides/litestream.md": "tests/trials/data/litestream.py",
     "docs/guides/patroni.md": "tests/trials/databases/test_patroni.py",
     "docs/guides/restore-dump.md": "tests/trials/databases/test_dumps.py",

@@ -24,6 +24,14 @@ from tests.waiting import until
 PROGRAMS = [block for page in PAGES for block in blocks(page) if block.kind == "python"]
 RUN_ELSEWHERE = {"signature.py"}
 """This is a function without a process, which test_reactor_actions.py calls."""
+RUN_FROM_FILES = "docs/guides/fastapi.md"
+"""This page shows files of docs/examples/, and its trial deploys their whole directory."""
+MYPY_SETTINGS = """\
+[mypy]
+[mypy-django.*,fastapi.*,psycopg.*]
+ignore_missing_imports = true
+"""
+"""Django has no types of its own, and FastAPI and psycopg may not be installed."""
 
 
 def test_every_program_has_a_name_and_a_test():
@@ -35,17 +43,19 @@ def test_every_program_has_a_name_and_a_test():
     )
     own_text = "".join((ROOT / each).read_text() for each in tests)
     assert [str(each) for each in PROGRAMS if not each.program] == []
-    assert [each.program for each in PROGRAMS if f'"{each.program}"' not in own_text] == []
+    run_by_name = [each for each in PROGRAMS if each.page != RUN_FROM_FILES]
+    assert [each.program for each in run_by_name if f'"{each.program}"' not in own_text] == []
 
 
 @pytest.mark.release
 def test_every_program_passes_mypy(tmp_path):
     for number, each in enumerate(PROGRAMS):
-        (tmp_path / f"{number}_{each.program}").write_text(each.text)
+        # Without FastAPI, its decorators have no types.
+        allowed = "# mypy: allow-untyped-decorators\n" if "fastapi" in each.text else ""
+        (tmp_path / f"{number}_{each.program}").write_text(allowed + each.text)
     # A test imports it.
     (tmp_path / "importer.py").write_text(program("docs/start/python.md", "importer.py"))
-    # Django has no types of its own.
-    (tmp_path / "mypy.ini").write_text("[mypy]\n[mypy-django.*]\nignore_missing_imports = true\n")
+    (tmp_path / "mypy.ini").write_text(MYPY_SETTINGS)
     argv = [sys.executable, "-m", "mypy", "--strict", "--follow-imports=silent", "."]
     environment = os.environ | {"MYPYPATH": str(ROOT)}
     done = subprocess.run(argv, cwd=tmp_path, env=environment, capture_output=True, text=True)
