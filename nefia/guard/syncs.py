@@ -30,7 +30,7 @@ OUTPUT_NAME = "shares:sync"
 """The name under which the commands' output is logged. No service can have it."""
 _SCRIPT = """
 sync "$@" && exec stat -f "$0" > /dev/null
-findmnt --mountpoint "$0" > /dev/null
+findmnt --nocanonicalize --mountpoint "$0" > /dev/null
 [ $? = 1 ] && exec sync
 """
 """A killed process may have left a request, such as a rename, in a socket's queue. No sync waits

@@ -154,6 +154,35 @@ def test_a_content_with_another_digest_is_not_stored(pair):
     assert contents_in(pair.target) == []
 
 
+def test_a_sweep_spares_a_body_that_is_still_arriving(pair):
+    sent(pair)
+    (pair.source / "main.cfg").write_text("arriving")
+    arriving = body.Body(reading.collect(pair.sender))
+    store = ContentStore(pair.sender.path)
+    intake = store.begin(arriving)
+    for number in range(2):
+        (pair.source / "lib.js").write_text(f"draft {number}" * 100)
+        (pair.source / "main.cfg").write_text("draft")
+        sent(pair)
+        store.sweep()
+    intake.write(b"arriving")
+    intake.finish()
+    intake.discard()
+    assert store.has(arriving.name)
+
+
+def test_a_corrupt_index_costs_no_content(pair):
+    data = pack(pair.sender, b"", keeps_body=True)
+    History(pair.sender.path, "cluster").add(Kept("cluster", 1, digest_of(data), 0), data)
+    [index] = (pair.source.parent / ".push").glob("*.index")
+    index.write_bytes(b"corrupt")
+    before = set(contents_in(pair.source))
+    for number in range(3):
+        (pair.source / "lib.js").write_text(f"draft {number}" * 100)
+        sent(pair)
+    assert before < set(contents_in(pair.source))
+
+
 def test_a_body_that_0_11_0_has_stored_is_installed_and_goes_with_its_bundle(pair):
     data = pack(pair.sender, b"salt")
     kept = History(pair.config.path, "cluster")

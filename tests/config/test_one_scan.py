@@ -1,5 +1,6 @@
 """The steps of a push share one reading of `files:`, and none of them misses a change."""
 
+import errno
 import os
 import time
 from types import SimpleNamespace
@@ -7,13 +8,14 @@ from unittest.mock import Mock
 
 import pytest
 
-from nefia.base.errors import TooLarge
+from nefia.base.errors import Permission, TooLarge
 from nefia.config.files import reading, scans, stamps, trees
 from nefia.config.files.data import data_in_files
-from nefia.config.files.sets import SMALL_BYTES
+from nefia.config.files.databases import SQLITE_HEADER
+from nefia.config.files.sets import SMALL_BYTES, FileSet
 from nefia.config.files.trees import Reader
 from nefia.config.schema.services import CommandConfig
-from tests.config.pushed_files import as_root
+from tests.config.pushed_files import as_root, configure
 from tests.config.pushed_files import open_directory as open_directory
 
 
@@ -122,6 +124,46 @@ def test_the_next_process_opens_only_what_has_changed(app, tmp_path, monkeypatch
     overwrite_with_the_same_size_and_mtime(app / "b.js")
     assert tree_of(app)[f"{app}/b.js"].content == b"new"
     assert reads.call_count == 1
+
+
+def test_a_directory_that_cannot_be_listed_is_not_taken_for_empty(app, monkeypatch):
+    listings = [["lib"], OSError(errno.EIO, "Input/output error")]
+    monkeypatch.setattr(os, "listdir", Mock(side_effect=listings))
+    with pytest.raises(Permission, match="lib cannot be read"):
+        tree_of(app)
+
+
+def test_directories_that_are_exchanged_after_the_scan_leave_no_wrong_description(app):
+    def exchange():
+        for old, new in (("lib", "spare"), ("other", "lib"), ("spare", "other")):
+            (app / old).rename(app / new)
+
+    (app / "other").mkdir()
+    (app / "other/a.js").write_text("new")
+    time.sleep(scans.SMALL_SETTLED_SECONDS)
+    with scans.one_look():
+        scans.scan(str(app))
+        exchange()
+        tree_of(app)
+    exchange()
+    assert tree_of(app)[f"{app}/lib/a.js"].content == b"old"
+
+
+def test_a_link_in_one_set_may_be_a_file_in_another(app):
+    (app / "link").symlink_to("lib/a.js")
+    sets = [FileSet("whole", (str(app),), {}), FileSet("one", (f"{app}/link",), {})]
+    found = reading.current(configure(app.with_name("etc")), sets)
+    assert [each.entries[f"{app}/link"].kind for each in found] == ["link", "file"]
+
+
+def test_a_large_directory_of_data_hides_no_later_data(app, monkeypatch):
+    monkeypatch.setattr(scans, "MAX_ENTRIES", 2)
+    (app / "z.db").write_bytes(SQLITE_HEADER.ljust(512))
+    declared = (f"{app}/lib",)
+    service = CommandConfig(
+        name="app", run=("true",), files=(str(app),), accept_local_data=declared
+    )
+    assert {each.path for each in data_in_files([service])} == {f"{app}/lib", f"{app}/z.db"}
 
 
 def test_a_renamed_account_shows(app, monkeypatch):

@@ -180,6 +180,15 @@ def test_a_real_guard_syncs_the_share_and_answers_meanwhile(tmp_path, monkeypatc
         assert running.receive(Answered).error == ""
 
 
+def test_a_sync_without_its_directory_fails_only_while_the_share_is_mounted(tmp_path):
+    gone = str(tmp_path / "gone")
+    with guard(tmp_path) as running:
+        running.send(Sync(running.next_seq(), Share("/", gone)))
+        assert gone in running.receive(Answered).error
+        running.send(Sync(running.next_seq(), Share(gone, gone)))
+        assert running.receive(Answered).error == ""
+
+
 def test_an_nfs_mounts_progress_is_what_its_own_server_has_written():
     statistics = (
         "device nas:/a mounted on /mnt/my\\040nas with fstype nfs4 statvers=1.1\n"

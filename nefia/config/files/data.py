@@ -223,10 +223,22 @@ def _data_on_disk(top: str, rules: DataRules) -> Iterator[_Seen]:
 
 def _found(top: str, rules: DataRules) -> list[_Seen]:
     """Return the first data at and below `top`. Raises OSError."""
+    data: list[_Seen] = []
+    while len(data) < MAX_NAMED:
+        # A large directory of data can use up a scan's limit, so the next scan leaves it out.
+        found = scan(top, frozenset(each.path for each in data))
+        more = _data_among(found.statuses, top, rules)
+        data += more
+        if not (more and found.beyond_limits) or more[0].path == top:
+            break
+    return data[:MAX_NAMED]
+
+
+def _data_among(statuses: Mapping[str, Status], top: str, rules: DataRules) -> list[_Seen]:
     owners = cache(lambda uid, gid: (user_name(uid), group_name(gid)))
     data: list[_Seen] = []
     inside_data: tuple[str, ...] = ()
-    for path, status in scan(top).statuses.items():
+    for path, status in statuses.items():
         if path.startswith(inside_data):
             continue
         with suppress(OSError):  # It has just gone, or reading the files reports the error.

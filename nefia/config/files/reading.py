@@ -19,7 +19,7 @@ from nefia.config.files.named import with_named_files
 from nefia.config.files.places import failing_as, normal, real_path, resolve
 from nefia.config.files.readers import as_copied, effective
 from nefia.config.files.scans import one_look
-from nefia.config.files.sets import Entry, FileSet, entries_of, is_within, rebased
+from nefia.config.files.sets import Entry, FileSet, is_within, rebased
 from nefia.config.files.stamps import remembered
 from nefia.config.files.trees import Reader, held
 from nefia.config.schema.service_base import HIDDEN_FROM_DAEMON, ServiceBase
@@ -90,13 +90,10 @@ def current(config: Config, sets: Iterable[FileSet]) -> tuple[FileSet, ...]:
     return with_held_contents(found) if reader.has_read_little else tuple(found)
 
 
-def with_held_contents(sets: Iterable[FileSet]) -> tuple[FileSet, ...]:
+def with_held_contents(sets: Sequence[FileSet]) -> tuple[FileSet, ...]:
     """Return the sets with their first megabytes in memory, where no edit reaches them."""
-    listed = [*sets]
-    in_memory = held(entries_of(listed))
-    return tuple(
-        replace(it, entries={path: in_memory[path] for path in it.entries}) for it in listed
-    )
+    trees = held(*(each.entries for each in sets))
+    return tuple(replace(each, entries=tree) for each, tree in zip(sets, trees, strict=True))
 
 
 def narrowed(sets: Sequence[FileSet]) -> tuple[FileSet, ...]:
@@ -198,7 +195,8 @@ def _digests(paths: Sequence[str], rules: DataRules) -> dict[str, bytes]:
                 real = resolve(path)
                 if tree := reader.tree("/", real):  # A copy that was made stricter is no drift.
                     tree["/"] = effective(tree["/"], map(reader.parent, real.parents[:-1]))
-            compared = {name: _without_place(entry) for name, entry in held(tree).items()}
+            [tree] = held(tree)
+            compared = {name: _without_place(entry) for name, entry in tree.items()}
         except NefiaError as error:
             compared = error.message
         found[f"{path}/"] = sha256(msgspec.msgpack.encode(compared)).digest()

@@ -38,14 +38,14 @@ class Status(Struct, frozen=True, gc=False):
     mode: int
     size: int
     stamp: Stamp | None
-    """None if the entry's next change might not show, or if it cannot be read."""
+    """None if the entry's next change might not show."""
 
 
 class Scan:
     """The entries at and below the real path `top`, apart from the real paths in `left_out`.
 
     It follows no symlink. It is empty if `top` is missing. Raises OSError for a directory above
-    `top`. An error further down only leaves that entry without a stamp, and its reader reports it.
+    `top`. An error further down is noted in `unreadable`, and the scan goes on.
     """
 
     def __init__(self, top: str, left_out: frozenset[str] = frozenset()) -> None:
@@ -53,6 +53,7 @@ class Scan:
         """By real path. Each directory is followed by its entries, in the order of their names."""
         self.beyond_limits = ""
         """The first path that is too deep or one too many. The scan has ended there."""
+        self.unreadable: dict[str, OSError] = {}
         self.untidy: list[str] = []
         """The directories in which an installation has left hidden names."""
         self._left_out = left_out
@@ -73,8 +74,8 @@ class Scan:
                 self._enter(parent, path, name, depth)
         except FileNotFoundError:
             self.statuses.pop(path, None)
-        except OSError:
-            self.statuses[path] = Status(0, 0, None)
+        except OSError as error:
+            self.unreadable[path] = error
 
     def _enter(self, parent: int, path: str, name: str, depth: int) -> None:
         with opened(name, parent) as directory:

@@ -30,6 +30,8 @@ SMALL_BYTES = 8 * 1024 * 1024
 SMALL_ENTRIES = 2000
 """Up to these limits of 0.10.0, the contents are held in memory, and travel within the sets."""
 MAX_DEPTH = 32
+MAX_SYNCED_SINGLY = 100
+"""More entries are made durable together. A sync of each of 20,000 would take minutes."""
 MODES = {"file": 0o777, "directory": 0o1777, "link": 0o777}
 """The permissions that each kind of entry may have. No entry is setuid or setgid."""
 BYTECODE = "__pycache__"

@@ -88,7 +88,7 @@ def stamp_of_trees(paths: Iterable[str]) -> int | None:
             facts += [(it.st_mode, it.st_uid, it.st_gid) for it in map(os.stat, Path(real).parents)]
             found = scan(real)
             stamps = [each.stamp for each in found.statuses.values()]
-            if found.beyond_limits or None in stamps:
+            if found.beyond_limits or found.unreadable or None in stamps:
                 return None
             facts += stamps
     except OSError:

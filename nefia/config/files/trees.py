@@ -4,6 +4,7 @@ Most of an application stays as it was, and a push looks at it about ten times. 
 remembers the description of each entry, for as long as that entry has the same stamp (`scans`).
 """
 
+import math
 import os
 import shlex
 import stat
@@ -34,7 +35,7 @@ from nefia.config.files.places import (
     opened,
     user_name,
 )
-from nefia.config.files.scans import Stamp, Status, scan
+from nefia.config.files.scans import Stamp, Status, scan, stamp_of
 from nefia.config.files.sets import (
     MAX_BYTES,
     MAX_DEPTH,
@@ -88,7 +89,7 @@ class Known(Struct):
 
 
 known = Known()
-_held = Brief[bytes](most=MAX_ENTRIES)
+_small_contents = Brief[bytes](most=MAX_ENTRIES)
 """The contents of small files, by their real paths."""
 
 
@@ -102,8 +103,8 @@ class Reader:
     def __init__(self, *, left_out: frozenset[str] = frozenset(), is_lenient: bool = False) -> None:
         self._left_out = left_out
         self._is_lenient = is_lenient
-        self._bytes = 0
-        self._entries = 0
+        self._counted_bytes = 0
+        self._counted_entries = 0
         self._user = cache(user_name)
         self._group = cache(group_name)
         self._protected: set[str] = set()
@@ -113,7 +114,7 @@ class Reader:
     @property
     def has_read_little(self) -> bool:
         """True if all contents so far may be `held`."""
-        return self._bytes <= SMALL_BYTES and self._entries <= SMALL_ENTRIES
+        return self._counted_bytes <= SMALL_BYTES and self._counted_entries <= SMALL_ENTRIES
 
     def tree(self, path: str, real: Path) -> dict[str, Entry]:
         """Return all at and below `real`, named as if it were at `path`. It is empty if missing.
@@ -121,8 +122,10 @@ class Reader:
         Raises NefiaError and OSError.
         """
         found = scan(str(real), self._left_out)
-        self._entries += len(found.statuses)
-        if found.beyond_limits or self._entries > MAX_ENTRIES:
+        for unreadable, error in found.unreadable.items():
+            raise cannot_be(unreadable, "read", error)
+        self._counted_entries += len(found.statuses)
+        if found.beyond_limits or self._counted_entries > MAX_ENTRIES:
             limit = f"{MAX_ENTRIES:,} entries or {MAX_DEPTH} levels"
             raise _too_large(found.beyond_limits or [*found.statuses][-1], limit)
         entries = self._entries_of(found.statuses)
@@ -142,14 +145,14 @@ class Reader:
             stamp, entry = remembered.get(path, (None, None))
             if entry and stamp == status.stamp:
                 entries[path] = entry
-                self._bytes += status.size if entry.kind == "file" else 0
+                self._counted_bytes += status.size if entry.kind == "file" else 0
             else:
                 unknown.append(path)
         for directory, paths in groupby(unknown, key=lambda it: it.rpartition("/")[0] or "/"):
             with failing_as(directory, "read"), opened(directory) as parent:
                 for path in paths:
                     entries[path] = self._read(parent, path, statuses[path].stamp)
-        if self._bytes > MAX_BYTES:
+        if self._counted_bytes > MAX_BYTES:
             largest = max(entries, key=lambda path: len(entries[path].content))
             raise _too_large(largest, format_size(MAX_BYTES))
         return {path: entries[path] for path in statuses} if unknown else entries
@@ -167,39 +170,41 @@ class Reader:
                 entry = self._entry(found, os.readlink(os.fsencode(name), dir_fd=parent))
             elif stat.S_ISDIR(found.st_mode):
                 with opened(name, parent) as directory:
-                    entry = self._entry(os.fstat(directory), b"", directory)
+                    found = os.fstat(directory)
+                    entry = self._entry(found, b"", directory)
             else:
                 try:
                     self._require_ordinary(real, found)  # Opening a device can have effects.
-                    entry = self._file(parent, real)
+                    entry, found = self._file(parent, real)
                 except (InvalidConfiguration, Permission) as error:
                     if not self._is_lenient:
                         raise
                     return self._entry(found, error.message.encode())
         except OSError as error:
             raise cannot_be(real, "read", error) from None
-        if stamp is not None:
+        # Another user may have exchanged a directory since the scan.
+        if stamp is not None and stamp == stamp_of(found, now=math.inf):
             known.entries[real] = stamp, entry
         return entry
 
-    def _file(self, parent: int, real: str) -> Entry:
+    def _file(self, parent: int, real: str) -> tuple[Entry, os.stat_result]:
         descriptor = os.open(real.rpartition("/")[2], READING, dir_fd=parent)
         try:
             found = os.fstat(descriptor)
             self._require_ordinary(real, found)
-            room = MAX_BYTES - self._bytes
+            room = MAX_BYTES - self._counted_bytes
             if found.st_size > room:
                 raise _too_large(real, format_size(MAX_BYTES))
             # `read` allocates all that it is asked for, and few files are larger than they say.
             pieces = read_pieces(descriptor, room + 1, max(found.st_size, PAGE_BYTES))
-            if self._entries <= SMALL_ENTRIES and self._bytes + found.st_size <= SMALL_BYTES:
+            if self.has_read_little and found.st_size <= SMALL_BYTES:  # `held` will ask for it.
                 data = b"".join(pieces)
                 content = OnDisk.of([data], real)
-                _held.get(real, content.digest, lambda: data)
+                _small_contents.get(real, content.digest, lambda: data)
             else:
                 content = OnDisk.of(pieces, real)
-            self._bytes += content.size
-            return recognized(self._entry(found, content, descriptor), found)
+            self._counted_bytes += content.size
+            return recognized(self._entry(found, content, descriptor), found), found
         finally:
             os.close(descriptor)
 
@@ -207,8 +212,10 @@ class Reader:
         self, found: os.stat_result, content: Content, file: Path | int | None = None
     ) -> Entry:
         mode = found.st_mode if file is None else acl.narrowed(found.st_mode, file)
-        user = known.users[found.st_uid] = self._user(found.st_uid)
-        group = known.groups[found.st_gid] = self._group(found.st_gid)
+        user = self._user(found.st_uid)
+        group = self._group(found.st_gid)
+        known.users[found.st_uid] = user
+        known.groups[found.st_gid] = group
         if stat.S_ISDIR(found.st_mode):
             return Entry("directory", content, mode & MODES["directory"], user, group)
         is_link = stat.S_ISLNK(found.st_mode)
@@ -244,18 +251,19 @@ class Reader:
         return True
 
 
-def held(entries: Mapping[str, Entry]) -> dict[str, Entry]:
-    """Return a `Reader`'s entries with their first `SMALL_BYTES` in memory. Raises NefiaError."""
-    found = dict(entries)
+def held(*trees: Mapping[str, Entry]) -> list[dict[str, Entry]]:
+    """Return a `Reader`'s trees with their first `SMALL_BYTES` in memory. Raises NefiaError."""
+    copies = [dict(each) for each in trees]
     room = SMALL_BYTES
-    for path, entry in entries.items():
-        if isinstance(content := entry.content, OnDisk):
-            room -= content.size
-            if room < 0:
-                break
-            data = _held.get(content.place, content.digest, partial(bytes, content))
-            found[path] = replace(entry, content=data)
-    return found
+    for tree in copies:
+        for path, entry in tree.items():
+            if isinstance(content := entry.content, OnDisk):
+                room -= content.size
+                if room < 0:
+                    return copies
+                data = _small_contents.get(content.place, content.digest, partial(bytes, content))
+                tree[path] = replace(entry, content=data)
+    return copies
 
 
 def _too_large(real: str, limit: str) -> TooLarge:

@@ -37,13 +37,10 @@ from nefia.config.files.places import (
 )
 from nefia.config.files.reading import current
 from nefia.config.files.scans import scan
-from nefia.config.files.sets import Entry, FileSet, is_within
+from nefia.config.files.sets import MAX_SYNCED_SINGLY, Entry, FileSet, is_within
 from nefia.config.files.validator import run_validators
 from nefia.config.schema.top_level import Config
 from nefia.config.service_files import File
-
-MAX_SYNCED_SINGLY = 100
-"""More entries are made durable together. A sync of each of 20,000 would take minutes."""
 
 
 class ReadOnly(Permission):

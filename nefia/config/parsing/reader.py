@@ -5,6 +5,7 @@ duplicate keys remain visible.
 """
 
 import re
+import threading
 import unicodedata
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -60,6 +61,8 @@ _AROUND_KEY = re.compile(
     re.MULTILINE,
 )
 """Matches the start of a line up to its value, such as ` - key: `, and the spaces at its end."""
+_expanding = threading.Lock()
+"""Threads share the nodes of `_root_of`, and none may see a mapping that is half expanded."""
 
 
 def read_file(path: Path, report: Report) -> Values:
@@ -369,7 +372,12 @@ def _variant(kind: Variants, node: Node, key: str, report: Report) -> Values:
     return {}
 
 
-def _entries(node: Node, depth: int = 0) -> list[tuple[Node, Node]]:
+def _entries(node: Node) -> list[tuple[Node, Node]]:
+    with _expanding:
+        return _expanded(node, depth=0)
+
+
+def _expanded(node: Node, depth: int) -> list[tuple[Node, Node]]:
     """Return the keys and values of a mapping, including those from a merge key `<<`.
 
     The mapping's own keys win, then those that are merged first. The result is stored in the node,
@@ -387,7 +395,7 @@ def _entries(node: Node, depth: int = 0) -> list[tuple[Node, Node]]:
     node.value = entries
     for source in dict.fromkeys(merged):
         names = {_name_of(name) for name, _ in entries}
-        entries += [each for each in _entries(source, depth + 1) if _name_of(each[0]) not in names]
+        entries += [each for each in _expanded(source, depth + 1) if _name_of(each[0]) not in names]
     return entries
 
 

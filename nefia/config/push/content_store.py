@@ -1,12 +1,13 @@
 """Keeps the contents of large bundles in `.push/contents/`, each in a file named after its digest.
 
-A large bundle has only the digest of each file (`config.files.body`). All versions share this
-store, so a push adds only what has changed, and a way back finds the replaced files here. Only the
-daemon's user can enter it, and whoever reads a content verifies it.
+A large bundle is a manifest: it has only the digest of each file. The contents that it names are
+its *body* (`config.files.body`). All versions share this store, so a push adds only what has
+changed, and a way back finds the replaced files here. Only the daemon's user can enter it, and
+whoever reads a content verifies it.
 
 For each body there is an *index*, which lists its digests. `sweep` deletes the contents that no
 index lists. A body arrives with the check of a push, before any bundle names it, so the newest
-index always stays.
+index always stays, and so does one whose contents are still arriving.
 
 nefia 0.11.0 has stored each body as one file. Such a file is read where it is, and goes with the
 last bundle that names it.
@@ -32,7 +33,7 @@ from nefia.base.text import format_size
 from nefia.config.files.body import Body
 from nefia.config.files.contents import pieces_of
 from nefia.config.files.places import failing_as, opened
-from nefia.config.files.sets import FileSet
+from nefia.config.files.sets import MAX_SYNCED_SINGLY, FileSet
 from nefia.config.push import BUNDLE, DIRECTORY
 
 FORMAT_WITH_BODY = 3
@@ -49,9 +50,8 @@ ABANDONED_SECONDS = 3600
 BLOCK_BYTES = 4096
 MIN_FREE_BYTES = 128 * 1024 * 1024
 """New contents must leave this much of the disk, on which the Raft log may lie too."""
-MAX_SYNCED_SINGLY = 20
 SYNC_BYTES = 4 * 1024 * 1024
-"""No more than this waits for a sync, so that the Raft log never waits for a large one."""
+"""The contents are synced after so many bytes, lest the Raft log wait for all of them at once."""
 
 
 class BodyName(NamedTuple):
@@ -118,13 +118,15 @@ class ContentStore:
         with failing_as(self._directory, "written"):
             self._directory.mkdir(mode=0o700, exist_ok=True)
             self._contents.mkdir(mode=0o700, exist_ok=True)
-            with self._locked():  # From now on, no sweep takes what this body relies on.
-                write_atomically(self._path(body.name, INDEX), b"".join(body.contents), 0o600)
             sync_directory(self._directory.parent)  # The directory itself may be new.
-            stored = self._stored()
-            sizes = {it: len(body.contents[it]) for it in body.contents if it.hex() not in stored}
-            self._require_room(sum(sizes.values()) + BLOCK_BYTES * len(sizes))
-            return Intake(self._contents, sizes)
+            with self._locked():
+                stored = self._stored()
+                contents = body.contents.items()
+                sizes = {digest: len(it) for digest, it in contents if digest.hex() not in stored}
+                self._require_room(sum(sizes.values()) + BLOCK_BYTES * len(sizes))
+                index = self._path(body.name, INDEX)
+                write_atomically(index, b"".join(body.contents), 0o600)
+                return Intake(index, sizes)
 
     def _require_room(self, new_bytes: int) -> None:
         free_bytes = shutil.disk_usage(self._directory).free
@@ -154,6 +156,7 @@ class ContentStore:
         with suppress(OSError, Permission), self._locked():
             named = filter(None, map(body_named_in, self._directory.glob(f"*{BUNDLE}")))
             needed = {each.digest.hex() for each in named}
+            needed |= {it.name.partition(".")[0] for it in self._directory.glob(f"*{UNFINISHED}")}
             bodies = sorted(self._bodies(), key=os.path.getmtime)
             if needless := [path for path in bodies[:-1] if path.stem not in needed]:
                 self._delete_all_but([path for path in bodies if path not in needless])
@@ -170,7 +173,9 @@ class ContentStore:
     def _delete_all_but(self, bodies: list[Path]) -> None:
         unused = self._stored()
         for index in (path for path in bodies if path.suffix == INDEX):
-            unused -= _listed_in(index) or set()
+            if (listed := _listed_in(index)) is None:
+                return  # Any of the contents may be that body's.
+            unused -= listed
         for name in unused:
             (self._contents / name).unlink()
 
@@ -206,14 +211,15 @@ class Intake:
     must follow.
     """
 
-    def __init__(self, contents: Path, sizes: dict[bytes, int]) -> None:
+    def __init__(self, index: Path, sizes: dict[bytes, int]) -> None:
         self.wanted = deque(sizes)
         """The digests of the contents that are not complete yet."""
         self.offset = 0
         """How much of the first of them has been written."""
-        self._contents = contents
+        self._index = index
+        self._contents = index.with_name(CONTENTS)
         self._sizes = sizes
-        self._directory = tempfile.mkdtemp(UNFINISHED, dir=contents.parent)
+        self._directory = tempfile.mkdtemp(UNFINISHED, f"{index.stem}.", index.parent)
         self._found = sha256()
         self._unsynced_bytes = 0
         self.write(b"")  # The first content may be empty.
@@ -255,6 +261,7 @@ class Intake:
             for name in names:
                 os.rename(f"{self._directory}/{name}", f"{self._contents}/{name}")
             sync_directory(self._contents)
+            os.utime(self._index)  # As the newest, it stays until its bundle is stored.
 
     def discard(self) -> None:
         """After a crash or a cancellation, `ContentStore.sweep` does this."""

@@ -333,6 +333,7 @@ def _sets_here(config: Config, bundle: Bundle) -> tuple[FileSet, ...]:
     if not is_large(bundle.file_sets):
         return converted()
     assert config.path is not None
+    # The sets are their own stamp, which also keeps their id from being reused.
     name, sets_digest = _names.get(id(bundle.file_sets), bundle.file_sets, names)
     place = ContentStore(config.path).place_of(name)
     return _converted.get((sets_digest, bundle.directory, here), place, converted)

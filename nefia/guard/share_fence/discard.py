@@ -43,7 +43,7 @@ class Unfit(Exception):
 class OpenShare:
     """A share's mount, which cannot be unmounted while this object is open."""
 
-    def __init__(self, share: Share) -> None:
+    def __init__(self, share: Share, *, is_taken_over: bool = False) -> None:
         """This asks the server nothing, so it also works behind a shut gate."""
         self._fds: list[int] = []
         self.share = share
@@ -53,6 +53,8 @@ class OpenShare:
         if self.mount.kind not in mounts.NFS_TYPES or self.mount.point != share.mount_point:
             raise OSError(f"{share.mount_point} is no longer an NFS mount")
         self.server = server_of(self.mount)
+        self.dying_before = set() if is_taken_over else _killed_or_exiting()
+        """The processes that hung before any service had started on it."""
 
     def __del__(self) -> None:
         self.close()  # A thread that has waited too long returns its result to nobody.
@@ -110,7 +112,7 @@ def empty_cache(share: OpenShare, *others: OpenShare) -> None:
     `others` are the other held shares. A killed process may hang on any of them.
     """
     give_up_at = time.monotonic() + DISCARD_SECONDS
-    dying = _Dying()
+    dying = _Dying(but=share.dying_before)
     sync = threading.Thread()
     while time.monotonic() < give_up_at:
         for each in (share, *others):
@@ -125,9 +127,9 @@ def empty_cache(share: OpenShare, *others: OpenShare) -> None:
         if have_settled and not sync.is_alive():
             share.fail_requests()  # An exit may have left a request, such as for a deletion.
             return
-    if sync.is_alive():
-        raise OSError(f"{share.mount.point} still has unwritten pages")
-    raise OSError(f"a killed process still makes requests to {share.mount.point}")
+    if dying.pids and not sync.is_alive():
+        raise OSError(f"the killed process {dying.pids[0]} does not end")
+    raise OSError(f"{share.mount.point} still has unwritten pages")
 
 
 def empty_sockets(servers: Collection[Server]) -> None:
@@ -147,12 +149,16 @@ class _Dying:
 
     A process that waits for a held share wakes at each forced unmount. One that sleeps on waits
     for something else, such as another mount behind the same gate. It ends only once the gate is
-    gone, and has nothing left to write to the share.
+    gone. It runs no code again, so it can dirty no further page of the share.
     """
 
-    def __init__(self) -> None:
-        self._sleeps = {each: procfs.sleeps_of(each[0]) for each in _killed_or_exiting()}
+    def __init__(self, but: set[tuple[int, int]]) -> None:
+        self._sleeps = {each: procfs.sleeps_of(each[0]) for each in _killed_or_exiting() - but}
         self._woken_at = time.monotonic()
+
+    @property
+    def pids(self) -> list[int]:
+        return sorted(pid for pid, _ in self._sleeps)
 
     def have_settled(self) -> bool:
         """Look at them again. Return True if each has ended, or waits for something else."""

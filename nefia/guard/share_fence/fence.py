@@ -185,7 +185,7 @@ class ShareFence:
         """Go on where a killed fence has stopped."""
         for held in self._record.held:
             with suppress(OSError):
-                share = await _in_time(partial(OpenShare, held.share))
+                share = await _in_time(partial(OpenShare, held.share, is_taken_over=True))
                 if share.mount.number == held.mount:
                     self._open[held] = share
         with suppress(OSError):  # The killed fence's table stays, and a discard reports this.

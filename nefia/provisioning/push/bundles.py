@@ -90,6 +90,8 @@ class Bundles:
             return data
         data = await self.fetch(version, sources)
         await self.on_disk(self.store.keep, version, data)
+        if not await self._has_body_of(data):  # Until now, no bundle has kept it from a sweep.
+            raise NotFound("another push has displaced its files", hint="run the command again")
         return data
 
     async def whole(self, version: Version) -> bytes | None:
@@ -186,7 +188,7 @@ class Bundles:
         if sum(max(end - start, 0) for start, end in stretches) > CHUNK_BYTES:
             raise InvalidArgument("that is more than one chunk")
         offered = [
-            it for it in self.offered.values() if (of := body_named_by(it)) and of[0] == name
+            it for it in self.offered.values() if (of := body_named_by(it)) and of.digest == name
         ]
         contents = self.store.contents
 
