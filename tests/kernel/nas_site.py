@@ -10,6 +10,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import pytest
+
 from tests.kernel.unit_machine import UnitMachine
 from tests.lab import faults, nfs
 from tests.lab.network import BACKBONE
@@ -99,16 +101,22 @@ def killed_daemon_in_a_cut(machine: NasMachine) -> Iterator[None]:
         yield
 
 
-FAULTS = {
+OF_LINKS = {
     "switchover": faults.switchover,
     "both links": isolation,
     "the link to the members": faults.partition,
     "the link to the share": faults.pulled_cable,
+}
+OF_PROCESSES = {
     "a frozen daemon": faults.freeze,
     "a killed guard": killed_guard_in_a_cut,
     "a killed daemon": killed_daemon_in_a_cut,
     "a firewall's reload": isolation_and_reload,
 }
+with_each_fault = pytest.mark.parametrize(
+    "faults_by_name", [OF_LINKS, OF_PROCESSES], ids=["links", "processes"]
+)
+"""Each half takes the emulator about half an hour."""
 
 
 def await_return(old: NasMachine) -> None:

@@ -11,7 +11,7 @@ import time
 import pytest
 
 from tests import ROOT
-from tests.kernel.nas_site import FAULTS, NAS, await_return, nas_site
+from tests.kernel.nas_site import NAS, await_return, nas_site, with_each_fault
 from tests.kernel.unit_machine import needs_guest
 from tests.lab.services import virtual_ip
 from tests.waiting import at_leisure
@@ -96,7 +96,8 @@ def require_all(machine, writers, when):
     machine.host.shell(CHECK)
 
 
-def test_each_acknowledged_write_is_kept(workdir):
+@with_each_fault
+def test_each_acknowledged_write_is_kept(workdir, faults_by_name):
     with nas_site(workdir) as (site, _server):
         first = site.machines[0]
         move_to_the_share(first)
@@ -122,7 +123,7 @@ def test_each_acknowledged_write_is_kept(workdir):
         old.host.shell(CREATE)
         writers = Writers(workdir)
 
-        for name, fault in FAULTS.items():
+        for name, fault in faults_by_name.items():
             writers.start(old)
             began = time.monotonic()
             with fault(old):
@@ -131,6 +132,7 @@ def test_each_acknowledged_write_is_kept(workdir):
                 writers.start(new)
             await_return(old)
             require_all(new, writers, name)
+            print(f"{name}: no write is lost")
             old = new
 
         # Only a fresh start reads everything from the share again.

@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from tests.kernel.nas_site import FAULTS, NAS, await_return, isolation, nas_site
+from tests.kernel.nas_site import NAS, await_return, isolation, nas_site, with_each_fault
 from tests.kernel.unit_machine import needs_guest
 from tests.lab import faults, scribbler
 from tests.lab.services import command, virtual_ip
@@ -54,12 +54,13 @@ class Scene:
         return (self.files / "found").read_text()
 
 
-def test_an_old_leader_never_writes(workdir):
+@with_each_fault
+def test_an_old_leader_never_writes(workdir, faults_by_name):
     with nas_site(workdir) as (site, server):
         scene = Scene(site, server, virtual_ip())
         assert "vers=4.2,hard,nosharecache 0 0" in scene.said
         old = scene.serving()
-        for name, fault in FAULTS.items():
+        for name, fault in faults_by_name.items():
             assert old.has_gate()
             scene.scribble(old)
             began = time.monotonic()

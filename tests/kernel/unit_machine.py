@@ -9,6 +9,7 @@ import pytest
 
 from tests import ROOT
 from tests.lab.machines.namespace import NamespaceMachine
+from tests.lab.node import Node
 from tests.lab.systemd import systemd_on
 from tests.waiting import IN_GUEST
 
@@ -19,6 +20,9 @@ needs_guest = pytest.mark.skipif(not IN_GUEST, reason="needs the guest: nox -s r
 
 class UnitMachine(NamespaceMachine):
     """Two drop-ins differ from production: the log is a file, and the test restarts the daemon."""
+
+    pid = Node.pid
+    """`process` is only the `systemctl` that waits for the daemon."""
 
     def start_system(self, power: ExitStack) -> None:
         super().start_system(power)

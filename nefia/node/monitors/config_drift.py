@@ -95,6 +95,19 @@ class Manifest:
         return self.digests | self.applied
 
 
+@frozen
+class _Comparison:
+    """The arguments and the result of `_differing_keys`."""
+
+    of_member: Manifest
+    of_leader: Manifest
+    prefix: str
+    keys: list[str]
+
+    def is_of(self, of_member: Manifest, of_leader: Manifest, prefix: str) -> bool:
+        return of_member is self.of_member and of_leader is self.of_leader and prefix == self.prefix
+
+
 MANIFEST = Call(
     52,
     DigestsWanted,
@@ -136,6 +149,11 @@ class DriftMonitor:
         self._to_apply: set[str] = set()
         """What `apply_files` has named since the last reading began."""
         self._is_outdated = False
+        self._derived_from: object = None
+        self._answered: dict[str, tuple[bytes, Manifest]] = {}
+        """The salt with which each member has last asked, and the answer."""
+        self._compared: dict[str, _Comparison] = {}
+        """The last result for each member. Every health report asks for it again."""
         self._raw = dict(digests)
         self._files = AppliedFiles(_files_in(digests), saved or {})
         self._derive()
@@ -157,7 +175,12 @@ class DriftMonitor:
 
     async def _answer(self, peer: str, asked: DigestsWanted) -> Manifest:
         await self._reread_scripts()
-        return self._manifest(asked.salt)
+        # A member that has waited in vain asks again, which must not cost the same time again.
+        salt, manifest = self._answered.get(peer, (b"", None))
+        if manifest is None or salt != asked.salt:
+            manifest = self._manifest(asked.salt)
+            self._answered[peer] = asked.salt, manifest
+        return manifest
 
     def _manifest(self, salt: bytes) -> Manifest:
         return Manifest(_salted(self._raw, salt), _salted(self._files.replaced_by_edits, salt))
@@ -221,6 +244,12 @@ class DriftMonitor:
         self._health.update(settings=self.digest)
 
     def _derive(self) -> None:
+        """The files are read every few seconds, and 128 services have thousands of keys."""
+        inputs = dict(self._raw), dict(self._files.replaced_by_edits), self._is_outdated
+        if inputs == self._derived_from:
+            return
+        self._derived_from = inputs
+        self._answered = {}
         self._own = self._manifest(self._salt)
         hidden = {key: it for key, it in self._raw.items() if isinstance(it, SecretDigest)}
         public = sorted((key, it) for key, it in self._raw.items() if key not in hidden)
@@ -328,6 +357,7 @@ class DriftMonitor:
         while True:
             changed = health.changed
             self._known = {peer: it for peer, it in self._known.items() if peer in health.members}
+            self._compared = {k: it for k, it in self._compared.items() if k in health.members}
             async with trio.open_nursery() as nursery:
                 for peer in health.connected():
                     if (digest := self._digest_of(peer)) == self.digest:
@@ -410,22 +440,13 @@ class DriftMonitor:
             if len(public_parts) == 1 and not can_ask:
                 return []
             return None
-        own = of_member.digests
-        leaders = of_leader.version
-        if own == leaders:
-            return []
         reports = map(health.report_of, pair)
         prefix = "" if all(each is None or each.may_lead for each in reports) else _OF_WITNESSES
-        # A file that only one side names is no drift. Either the other side's version does not
-        # compare it, or it is a flag of one node. If a service names another path, its key differs.
-        keys = [
-            key.removesuffix("/")  # As in `files.reading.digests`.
-            for key in differing(own, leaders)
-            if key.startswith(prefix) and key != PIN and not edits.is_of_edit(key)
-            if not _is_file(key) or (key in own and key in leaders)
-        ]
-        keys += edits.differing(own, of_leader.digests)
-        return _with_whole_services([*dict.fromkeys(keys)], own, leaders)
+        last = self._compared.get(node_id)
+        if last is None or not last.is_of(of_member, of_leader, prefix):
+            keys = _differing_keys(of_member, of_leader, prefix)
+            last = self._compared[node_id] = _Comparison(of_member, of_leader, prefix, keys)
+        return last.keys
 
     def _leaders_edits(self) -> list[str]:
         """If this node is the leader, return the files in which it differs from its own version."""
@@ -514,6 +535,24 @@ class DriftMonitor:
             groups.setdefault(pin, []).append(node_id)
         unpinned = tuple(groups.pop(digest_of_no_pin, ()))
         return OperatorKeysDiffer(tuple(map(tuple, groups.values())), unpinned)
+
+
+def _differing_keys(of_member: Manifest, of_leader: Manifest, prefix: str) -> list[str]:
+    """Return the keys with this prefix in which a member differs from the leader's version."""
+    own = of_member.digests
+    leaders = of_leader.version
+    if own == leaders:
+        return []
+    # A file that only one side names is no drift. Either the other side's version does not
+    # compare it, or it is a flag of one node. If a service names another path, its key differs.
+    keys = [
+        key.removesuffix("/")  # As in `files.reading.digests`.
+        for key in differing(own, leaders)
+        if key.startswith(prefix) and key != PIN and not edits.is_of_edit(key)
+        if not _is_file(key) or (key in own and key in leaders)
+    ]
+    keys += edits.differing(own, of_leader.digests)
+    return _with_whole_services([*dict.fromkeys(keys)], own, leaders)
 
 
 def _is_file(key: str) -> bool:
