@@ -92,6 +92,7 @@ def _without_idle_workers(services: Sequence[ServiceStatus]) -> Sequence[Service
 def _why_down(service: ServiceStatus, leader: str, services: Sequence[ServiceStatus]) -> Fault:
     if service.awaits_jobs:
         return WorkerAwaitsJobs(service.name, leader)
+    served = {queue for each in services if each.state == "running" for queue in each.queues}
     return ServiceDown(
         service=service.name,
         state=service.state,
@@ -100,6 +101,7 @@ def _why_down(service: ServiceStatus, leader: str, services: Sequence[ServiceSta
         waits_for=service.waits_for,
         held_up_by=service.held_up_by,
         holds_up=tuple(each.name for each in services if each.held_up_by == service.name),
+        queues=tuple(queue for queue in service.queues if queue not in served),
     )
 
 

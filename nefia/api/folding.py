@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from nefia.api.conditions import Condition, remark_of
-from nefia.api.remarks import Remark, declaration_of
+from nefia.api.remarks import Coded, Remark, declaration_of
 from nefia.api.remarks.faults import MemberUnreachable, NoLeader, ServiceDown
 
 
@@ -57,7 +57,7 @@ def _explains(cause: Condition, effect: Condition, *, has_leader: bool) -> bool:
         # This node's own fault may have cut it off, so that the others only seem to be down. What
         # a silent member has reported of itself is old, and must not hide that it may be dead.
         return cause.is_seen_here is True and not has_leader
-    return _is_same_service(cause, effect) and _is_same_member(cause, effect)
+    return is_same_service(cause, effect) and _is_same_member(cause, effect)
 
 
 def _is_declared(cause: type[Remark], effect: type[Remark]) -> bool:
@@ -72,7 +72,14 @@ def _kind(condition: Condition) -> type[Remark]:
     return type(remark) if remark else declaration_of(condition)
 
 
-def _is_same_service(cause: Condition, effect: Condition) -> bool:
+def is_same_service(cause: Coded, effect: Coded) -> bool:
+    """Return False if the two conditions are about different services.
+
+    A portal that is down does not explain why a queue has no worker. Nor does the absent data of a
+    database explain why the portal is down. Status and the alerts both go by this rule.
+    """
+    if cause.code == ServiceDown.code() and "queue" in effect.data:
+        return effect.data["queue"] in cause.data.get("queues", ())
     services = {each.data["service"] for each in (cause, effect) if "service" in each.data}
     return len(services) <= 1
 

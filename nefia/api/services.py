@@ -189,6 +189,8 @@ class ServiceStatus(Struct, kw_only=True, omit_defaults=True):
     to recover. That is no error so far."""
     held_up_by: str = ""
     """The service that this one needs, and that does not run. It is "" if there is none."""
+    queues: tuple[str, ...] = ()
+    """The queues whose tasks this service claims, if it is a worker or a scheduled job."""
     schedule: ScheduleStatus | None = None
     """The last and the next run of a service with a `schedule`. Only `service_list` has it."""
 

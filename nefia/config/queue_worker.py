@@ -101,9 +101,21 @@ def undeclared_workers(services: Sequence[ServiceConfig]) -> Iterator[str]:
             )
 
 
-def queues_in_command(service: ServiceConfig) -> list[str]:
+def queues_in_command(service: ServiceBase) -> list[str]:
     """Return the `--queue` of a service that is `nefia queue work`."""
     return [value for option, value in pairwise(_options(service)) if option == "--queue"]
+
+
+def queues_worked_by(service: object) -> list[str]:
+    """Return the queues whose tasks a service is declared to claim.
+
+    The key `queues` also lets a service push, so it counts only for a worker.
+    """
+    if not (isinstance(service, ServiceBase) and service.is_worker):
+        return []
+    if service.cron:
+        return [service.name]
+    return queues_in_command(service) or [*getattr(service, "queues", ())]
 
 
 def queues_judged_by_tasks(service: ServiceConfig) -> list[str]:
@@ -111,12 +123,12 @@ def queues_judged_by_tasks(service: ServiceConfig) -> list[str]:
 
     With `--ssh`, a task fails by what happens on its host. A scheduled job runs too seldom.
     """
-    if not service.is_worker or service.cron or "--ssh" in _options(service):
+    if service.cron or "--ssh" in _options(service):
         return []
-    return queues_in_command(service) or [*getattr(service, "queues", ())]
+    return queues_worked_by(service)
 
 
-def _options(service: ServiceConfig) -> list[str]:
+def _options(service: ServiceBase) -> list[str]:
     """Return the words of `nefia queue work` before the task's command."""
     if not (isinstance(service, CommandConfig) and service.is_queue_worker):
         return []

@@ -42,7 +42,7 @@ from nefia.base import race
 from nefia.base.clock import NodeClock, sleep
 from nefia.base.errors import NotFound, ServiceFailed
 from nefia.config import ServiceConfig
-from nefia.config.queue_worker import job_seconds, planned_stop_seconds
+from nefia.config.queue_worker import job_seconds, planned_stop_seconds, queues_worked_by
 from nefia.services import phases
 from nefia.services.consoles import Consoles
 from nefia.services.dependents import holds_up_dependents
@@ -1015,5 +1015,6 @@ class Supervisor:
             awaits_jobs=each.awaits_jobs,
             waits_for=each.waits_for,
             held_up_by=cause.name if cause else "",
+            queues=tuple(queues_worked_by(each.service.config)),
             detail=each.service.status() if each.state is ServiceState.RUNNING else None,
         )

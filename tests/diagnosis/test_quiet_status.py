@@ -3,9 +3,13 @@
 import pytest
 from msgspec.structs import replace
 
+from nefia.api.conditions import Condition
 from nefia.api.faults import faults_of
+from nefia.api.folding import folded
 from nefia.api.remarks.data import DataPinned
+from nefia.api.remarks.faults import ServiceDown
 from nefia.api.remarks.node import NodeSuspect
+from nefia.api.remarks.tasks import QueueNotServed
 from nefia.diagnosis.brief import brief
 from nefia.diagnosis.verdict import verdict_of
 from tests.cli.answers import HEARD
@@ -38,3 +42,23 @@ def test_only_the_service_that_has_the_cause_gets_a_step_and_an_alert():
     assert "shop" not in fault
     assert "shop, mailer can do without it, run nefia service stop db" in verdict.next_step
     assert [each.has_lasted(3600) for each in faults_of(shown)] == [True, False, False]
+
+
+def test_nobody_is_told_to_repair_a_service_that_may_only_migrate():
+    waiting = ServiceDown("mailer", "waiting", "node-1", "it waits for shop", held_up_by="shop")
+    assert waiting.first_step() == "See with nefia service list why shop does not run yet."
+
+
+@pytest.mark.parametrize(
+    ("of_down_service", "of_running_service", "is_folded"),
+    [((), (), False), (("mails",), (), True), (("mails",), ("mails",), False)],
+)
+def test_a_queue_is_folded_only_while_all_its_workers_are_down(
+    of_down_service, of_running_service, is_folded
+):
+    down = replace(failed(), queues=of_down_service)
+    running = replace(down, name="other", state="running", error=None, queues=of_running_service)
+    [fault] = faults_of(status(HEARD, **LEADING, services=[down, running]))
+    unserved = QueueNotServed("mails", task=1, host="", ready=1, waited_ms=300_000)
+    folds = folded([Condition.of(each.coded(), "", "") for each in (fault, unserved)])
+    assert len(folds) == (1 if is_folded else 2)

@@ -5,10 +5,12 @@ from datetime import UTC, datetime
 from typing import Any
 
 from msgspec import inspect
+from msgspec.structs import replace
 
 from nefia.api.history import ConditionBegan, ConditionChange
 from nefia.api.remarks import Coded, Fault, Notice, Remark, StatusWarning, declared
 from nefia.api.remarks.causes import DiskStalled
+from nefia.api.remarks.faults import ServiceDown
 from nefia.node.conditions.reports import JUDGED_BY_LEADER, MAX_CONDITIONS
 from nefia.state.cluster.conditions import change_of
 from tests.node.cluster import Cluster, Process
@@ -55,6 +57,8 @@ def _value(info: inspect.Type, text: str) -> Any:
 def rounds() -> Iterator[list[Remark]]:
     """Yield all examples, in groups that fit a report and in which none explains another."""
     left = [example(kind) for code, kind in ALERTING.items() if code not in NOT_REPORTED]
+    # A service that waits for another is never recorded.
+    left = [replace(it, held_up_by="") if isinstance(it, ServiceDown) else it for it in left]
     while left:
         group: list[Remark] = []
         for each in left:

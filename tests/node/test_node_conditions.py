@@ -12,10 +12,11 @@ from nefia.api.public import public
 from nefia.api.remarks import Remark
 from nefia.api.remarks.causes import ChecksFail, FailedCheck
 from nefia.api.remarks.daemon import ReloadFailed
+from nefia.api.remarks.data import DataElsewhere
 from nefia.api.remarks.faults import NodeUnfit, ServiceDown
 from nefia.api.remarks.fencing import FencingFailed
 from nefia.api.remarks.rechecks import RecheckOverdue
-from nefia.api.remarks.tasks import TasksDead
+from nefia.api.remarks.tasks import JobNotRun, QueueNotServed, TasksDead
 from nefia.diagnosis.why import degradations
 from nefia.node.conditions import recorder
 from nefia.node.conditions.present import fitted, located
@@ -256,6 +257,35 @@ async def test_a_service_without_an_error_gets_time_to_start(
     await trio.sleep(seconds - 10)
     assert told(alone) == []
     await trio.sleep(10)
+    assert told(alone) == ["+service_down"]
+
+
+@pytest.mark.landing(first=1)
+@pytest.mark.parametrize("kind", [JobNotRun, QueueNotServed])
+async def test_a_service_that_is_down_hides_only_its_own_queues(alone: Cluster, kind) -> None:
+    down = ServiceDown("mailer", "waiting", "n1", "it has failed", queues=("mails",))
+    reporting(alone.up["n1"], down, example(kind, "mails"), example(kind, "dump"))
+    await trio.sleep(25)
+    assert {it.subject for _, it in changes(alone) if it.alerts} == {("mailer",), ("dump",)}
+
+
+async def test_absent_data_hides_only_the_fault_of_its_own_service(alone: Cluster) -> None:
+    down = [ServiceDown(name, "waiting", "n1", "it has failed") for name in ("db", "portal")]
+    reporting(alone.up["n1"], DataElsewhere("db", holder="n2"), *down)
+    await trio.sleep(25)
+    recorded = {it.key for _, it in changes(alone) if it.alerts}
+    assert recorded == {("data_elsewhere", "db"), ("service_down", "portal")}
+
+
+@pytest.mark.release
+async def test_a_long_wait_for_another_service_does_not_make_a_start_slow(alone: Cluster) -> None:
+    waiting = ServiceDown("shop", "waiting", "n1", "it waits for db", held_up_by="db")
+    held = reporting(alone.up["n1"], waiting)
+    await trio.sleep(130)
+    held[:] = [ServiceDown("shop", "starting", "n1")]
+    await trio.sleep(110)
+    assert told(alone) == []
+    await trio.sleep(20)
     assert told(alone) == ["+service_down"]
 
 

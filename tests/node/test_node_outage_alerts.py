@@ -6,9 +6,10 @@ from unittest.mock import patch
 import pytest
 import trio
 
+from nefia.api.remarks.faults import ServiceDown
 from nefia.api.remarks.node import LowDisk
 from nefia.api.remarks.tasks import QueueNotServed
-from nefia.config.schema.services import HookConfig
+from nefia.config.schema.services import CommandConfig, HookConfig
 from nefia.diagnosis.brief import brief, without_routine
 from nefia.diagnosis.verdict import verdict_of
 from nefia.node.conditions import recorder
@@ -20,7 +21,14 @@ from tests.node.simulated import at_once
 pytestmark = pytest.mark.slow
 
 DATABASE = HookConfig(name="postgresql", data=(ROWS,))
-SERVICES = (PLAIN, DATABASE, HookConfig(name="web"), HookConfig(name="mailer"))
+MAILER = CommandConfig(
+    name="mailer",
+    run=("/bin/true",),
+    finishes_jobs=True,
+    queues=("mails",),
+    requires=("postgresql",),
+)
+SERVICES = (PLAIN, DATABASE, HookConfig(name="web", requires=("postgresql",)), MAILER)
 
 
 @pytest.fixture(autouse=True)
@@ -61,7 +69,7 @@ async def switch_on(site):
 @pytest.mark.release
 async def test_the_holders_death_is_one_message_and_its_return_another(site):
     await cut_power(site)
-    reporting(site.up[site.leader], example(QueueNotServed))
+    reporting(site.up[site.leader], example(QueueNotServed, "mails"))
     await trio.sleep(80)
     await switch_on(site)
 
@@ -83,6 +91,16 @@ async def test_a_patch_of_the_holder_sends_nothing(site):
     await until_all_run(site)
     await trio.sleep(25)
     assert site.phone.titles() == []
+
+
+@pytest.mark.release
+async def test_another_service_that_fails_during_a_patch_of_the_holder_alerts(site):
+    await site.ask("n1", "drain", id="n1", force=True)
+    await site.until(lambda: changes(site), 20)
+    failure = ServiceDown("plain", "waiting", site.leader, "exit code 1")
+    reporting(site.up[site.leader], failure)
+    await site.phone.first_message()
+    assert site.phone.titles() == ["service plain is down"]
 
 
 @pytest.mark.release
@@ -118,11 +136,11 @@ async def test_a_fault_with_a_step_of_its_own_alerts_and_its_title_has_the_outag
 @pytest.mark.release
 async def test_a_consequence_that_outlasts_the_outage_alerts(site):
     await cut_power(site)
-    reporting(site.up[site.leader], example(QueueNotServed))
+    reporting(site.up[site.leader], example(QueueNotServed, "mails"))
     await site.phone.first_message()
     site.heal()
     await site.restart("n1")
-    reporting(site.up["n1"], example(QueueNotServed))
+    reporting(site.up["n1"], example(QueueNotServed, "mails"))
     await until_all_run(site)
     await trio.sleep(45)
     assert "[queue_not_served]" not in site.phone.messages()[0].body
@@ -130,7 +148,7 @@ async def test_a_consequence_that_outlasts_the_outage_alerts(site):
 
 
 async def test_a_drained_holder_is_no_alert_and_a_cause_is_said_once(nursery):
-    """The hooks behind the database wait for it."""
+    """The services behind the database wait for it."""
     site = DataSite(nursery, *SERVICES)
     await site.form(*NAMES)
     await site.accept("n1", ROWS)

@@ -182,6 +182,8 @@ class ServiceDown(StatusFault, tag="service_down"):
     alerts. Empty if there is none."""
     holds_up: Public[tuple[str, ...]] = ()
     """The services that wait for this one."""
+    queues: Public[tuple[str, ...]] = ()
+    """The queues that it works on, and that no running service works on."""
 
     def fact(self) -> str:
         why = self.error or self.waits_for
@@ -196,7 +198,10 @@ class ServiceDown(StatusFault, tag="service_down"):
 
     def chosen_step(self) -> str:
         if self.held_up_by:
-            return "repair {held_up_by}, and {service} then starts by itself"
+            return (
+                "see with `nefia service list` why {held_up_by} does not run yet. Once it runs, "
+                "{service} starts by itself"
+            )
         if self.error and self.holds_up:
             return (
                 f"{self.step}. If {{holds_up}} can do without it, run `nefia service stop "

@@ -73,7 +73,8 @@ class Remark(Worded):
     """The fields that tell two such conditions apart. Any that the class lacks is skipped."""
     follows_from: ClassVar[tuple[str, ...]] = ()
     """The codes of the conditions that explain it. While one of those holds, it does not alert,
-    and status folds it under that one."""
+    and status folds it under that one. A condition of another service explains nothing
+    (`api.folding.is_same_service`)."""
     explains: ClassVar[tuple[str, ...]] = ()
     """More codes that status folds under it, without a change to what alerts. A code may be in
     both lists: a stalled disk leaves the alert to `node_unfit`, but has the better action."""

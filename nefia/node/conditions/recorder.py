@@ -13,6 +13,7 @@ from collections import defaultdict
 
 from attrs import evolve
 
+from nefia.api.folding import is_same_service
 from nefia.api.history import ConditionBegan, ConditionChange, ConditionEnded, ConditionKey
 from nefia.api.remarks import Coded, declaration_of
 from nefia.api.remarks.data import DataElsewhere
@@ -72,7 +73,8 @@ class ConditionRecorder:
         self._open = OpenConditions()
         self._ends_ms: defaultdict[ConditionKey, list[int]] = defaultdict(list)
         """The cluster times of each condition's recent ends."""
-        self._code_seen_at: dict[str, float] = {}
+        self._recent: dict[ConditionKey, tuple[Coded, float]] = {}
+        """Each condition that has held within `AFTERMATH_SECONDS`, and when it was last seen."""
         self._last_seen: dict[ConditionKey, tuple[Coded, int]] = {}
         """The newest wording of each open condition that this leader has seen, and its time."""
         self._gone_since: dict[ConditionKey, float] = {}
@@ -104,7 +106,7 @@ class ConditionRecorder:
         self._read_history()
         holding = self._holding()
         now = self._clock.now()
-        self._code_seen_at |= {each.condition.code: now for each in holding.values()}
+        self._note_recent(holding)
         for key in self._announced_at.keys() - holding.keys() - self._open.by_key.keys():
             del self._announced_at[key]
         self._note_excuses(holding)
@@ -168,10 +170,18 @@ class ConditionRecorder:
                 limit = self._first_seen_at[key] + min(seconds, PLANNED_OUTAGE_SECONDS)
                 self._excused_until[key] = min(limit, now + RETURN_SECONDS)
 
+    def _note_recent(self, holding: dict[ConditionKey, LocatedCondition]) -> None:
+        now = self._clock.now()
+        self._recent |= {key: (each.condition, now) for key, each in holding.items()}
+        for key, (_, seen_at) in [*self._recent.items()]:
+            if seen_at < now - AFTERMATH_SECONDS:
+                del self._recent[key]
+
     def _is_consequence(self, present: LocatedCondition) -> bool:
-        since = self._clock.now() - AFTERMATH_SECONDS
-        causes = present.kind.follows_from
-        return any(self._code_seen_at.get(code, -math.inf) >= since for code in causes)
+        return any(
+            cause.code in present.kind.follows_from and is_same_service(cause, present.condition)
+            for cause, _ in self._recent.values()
+        )
 
     async def _begin(self, present: LocatedCondition) -> None:
         is_judged = present.condition.code in JUDGED_BY_LEADER

@@ -12,7 +12,7 @@ from msgspec import Meta, Struct
 
 from nefia.api.history import ConditionKey
 from nefia.api.remarks import Coded, Impact, declaration_of
-from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit
+from nefia.api.remarks.faults import MemberUnreachable, NodeUnfit, ServiceDown
 from nefia.base.clock import NodeClock, tick
 from nefia.base.errors import NefiaError
 from nefia.base.text import nesting
@@ -144,6 +144,8 @@ class ConditionReports:
             if key not in since:
                 since[key] = self._since.get(key, now)
                 remark = condition.read(kind)
+                if isinstance(remark, ServiceDown) and remark.held_up_by:
+                    since[key] = now  # Its own time to start begins once the other service runs.
                 is_lasting = remark is None or remark.has_lasted(now - since[key])
                 holding.append(located(condition, node_id, is_lasting=is_lasting))
         self._since = since
