@@ -1,6 +1,7 @@
 """Picks from the history what somebody has to be told."""
 
 from collections.abc import Sequence
+from enum import Enum, auto
 
 from attrs import frozen
 
@@ -20,6 +21,19 @@ STEADY_MS = 300_000
 """The news of a flapping machine waits until nothing has been added to it for this long."""
 HOLDER_MS = 90_000
 """The news that a holder is back waits for this long, in which its services usually start."""
+
+
+class Outage(Enum):
+    """Whether the history has an open outage, and what the last message has said of the clients."""
+
+    NONE = auto()
+    """No outage is open, and the last message has told of none."""
+    UNTOLD = auto()
+    """An outage is open, and the last message has told of none."""
+    TOLD = auto()
+    """An outage is open, and the last message has said that clients are not served."""
+    OVER = auto()
+    """No outage is open any more, but the last message has said that clients are not served."""
 
 
 @frozen(kw_only=True)
@@ -98,23 +112,26 @@ def is_return_to_holder(failover: Failover) -> bool:
     )
 
 
-def belongs_to_outage(line: Event, *, is_open: bool, was_told: bool) -> bool:
-    """Return whether the line is a move that adds nothing to the messages about an outage.
-
-    Suppose that the holder of the data dies. The outage is told at once. The record of the failover
-    follows a minute later, since it waits in vain for the services, and is no news by then. The
-    move back to the holder says how long the outage has lasted. If the holder was only patched,
-    nobody was told of an outage, and neither move is news.
-
-    `is_open` says that the history has an open outage, and `was_told` that the last message has
-    said that clients are not served.
-    """
+def belongs_to_outage(line: Event, outage: Outage) -> bool:
+    """Return whether the line is a move that adds nothing to the messages about an outage."""
     failover = what_happened(line)
     if not isinstance(failover, Failover):
         return False
-    if failover.down and is_open:
-        return was_told or all(map(_is_planned, failover.causes))
-    return is_return_to_holder(failover) and not was_told
+    match outage:
+        case Outage.NONE:
+            # The holder was only patched, and the services are back on it.
+            return is_return_to_holder(failover)
+        case Outage.UNTOLD:
+            # The holder is being patched. A service that fails meanwhile has its own alert.
+            leaves_as_planned = bool(failover.down) and all(map(_is_planned, failover.causes))
+            return leaves_as_planned or is_return_to_holder(failover)
+        case Outage.TOLD:
+            # The holder has died, and that was told at once. The record of the failover follows a
+            # minute later, since it waits in vain for the services.
+            return bool(failover.down)
+        case Outage.OVER:
+            # The move back to the holder says how long the outage has lasted.
+            return False
 
 
 def awaits_holder(unread: Sequence[Event], history: Sequence[Event], now_ms: int) -> bool:

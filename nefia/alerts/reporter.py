@@ -23,6 +23,7 @@ from nefia.alerts.lost_quorum import LostQuorum
 from nefia.alerts.message import Message
 from nefia.alerts.news import (
     News,
+    Outage,
     awaits_holder,
     belongs_to_outage,
     is_alerting,
@@ -190,8 +191,8 @@ class Reporter:
             await self._last_word.note(await situation_of(self._node), is_correction=False)
         await self._until_settled()
         situation = await situation_of(self._node, channels.cluster)
-        outage = {"is_open": bool(situation.open_outages), "was_told": self._last_word.was_bad}
-        lines = [each for each in self._unread() if not belongs_to_outage(each, **outage)]
+        outage = self._outage(situation)
+        lines = [each for each in self._unread() if not belongs_to_outage(each, outage)]
         newest = self._node.machine.history_after(0)[-1]
         # The term is a part of the key, because `recover` may reuse a line's number.
         key = f"{self._node.cluster_id}-{newest.term}-{newest.number}"
@@ -204,6 +205,11 @@ class Reporter:
             await self._last_word.note(situation, is_correction=is_correction)
         self._cursor = newest.number
         await self._store_cursor()
+
+    def _outage(self, situation: Situation) -> Outage:
+        if situation.open_outages:
+            return Outage.TOLD if self._last_word.was_bad else Outage.UNTOLD
+        return Outage.OVER if self._last_word.was_bad else Outage.NONE
 
 
 def _worded(situation: Situation, news: News) -> Message:

@@ -18,8 +18,8 @@ from nefia.alerts.situation import Clients, Situation, is_crashing
 from nefia.api.history import Failover
 from nefia.api.judgement import is_vital
 from nefia.api.public import public_data, whole
-from nefia.api.remarks import Impact
-from nefia.api.remarks.causes import stalled_on
+from nefia.api.remarks import Cause, Impact
+from nefia.api.remarks.causes import ByResignation, BySwitchover, Requested, stalled_on
 from nefia.api.remarks.faults import MemberUnreachable
 from nefia.api.remarks.node import DisksStalled
 from nefia.api.status import Status
@@ -217,14 +217,20 @@ def _move(failover: Failover) -> str:
     said = f"The services moved from {failover.old} to {failover.new}"
     if failover.old == failover.new:
         said = f"The services were interrupted on {failover.new}"
-    told = (whole(str(public_data(each))) for each in failover.causes)
-    if causes := ", then ".join(filter(None, told)):
+    if causes := ", then ".join(filter(None, map(_cause, failover.causes))):
         said += f" ({safe(causes)})"
     if failover.downtime_ms is None:
         said += "; they were down for an unknown time, as when all machines have been off"
     elif not failover.down:
         said += f"; they paused for {_pause(failover)}"
     return f"{said}. Then {failover.devices}." if failover.devices else f"{said}."
+
+
+def _cause(cause: Cause) -> str:
+    """Word a cause that will stand in brackets. So its own reason follows a colon instead."""
+    if isinstance(cause, BySwitchover | ByResignation) and cause.cause != Requested():
+        return ": ".join(filter(None, (cause.code(), _cause(cause.cause))))
+    return whole(str(public_data(cause)))
 
 
 def _pause_seconds(failover: Failover) -> float:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from nefia.alerts.news import HOLDER_MS, awaits_holder, belongs_to_outage
+from nefia.alerts.news import HOLDER_MS, Outage, awaits_holder, belongs_to_outage
 from nefia.api.history import ConditionBegan, ConditionEnded, Failover
 from nefia.api.remarks import causes
 from nefia.api.remarks.data import DataElsewhere
@@ -28,20 +28,22 @@ def is_back(node_id):
 
 
 @pytest.mark.parametrize(
-    ("move", "is_open", "was_told", "is_news"),
+    ("move", "outage", "is_news"),
     [
-        (DEATH, True, True, False),
-        (DEATH, True, False, True),
-        (DEATH, False, True, True),
-        (DRAIN, True, False, False),
-        (DRAIN, False, False, True),
-        (RETURN, True, True, True),
-        (RETURN, True, False, False),
-        (SLOW_SWITCHOVER, False, False, True),
+        (DEATH, Outage.TOLD, False),
+        (DEATH, Outage.UNTOLD, True),
+        (DEATH, Outage.OVER, True),
+        (DRAIN, Outage.UNTOLD, False),
+        (DRAIN, Outage.NONE, True),
+        (RETURN, Outage.TOLD, True),
+        (RETURN, Outage.OVER, True),
+        (RETURN, Outage.UNTOLD, False),
+        (RETURN, Outage.NONE, False),
+        (SLOW_SWITCHOVER, Outage.NONE, True),
     ],
 )
-def test_a_move_is_news_unless_the_outage_says_it_all(move, is_open, was_told, is_news):
-    assert belongs_to_outage(line(move), is_open=is_open, was_told=was_told) != is_news
+def test_a_move_is_news_unless_the_outage_says_it_all(move, outage, is_news):
+    assert belongs_to_outage(line(move), outage) != is_news
 
 
 def test_only_the_holders_return_waits_for_its_services_and_not_for_ever():

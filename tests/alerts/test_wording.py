@@ -52,6 +52,18 @@ def told(
     return wording.report(evolve(situation, **now or {}), News(utc_ms=0, **news)).inert()
 
 
+@pytest.mark.parametrize(
+    ("cause", "said"),
+    [
+        (causes.BySwitchover(causes.Requested()), "(switchover);"),
+        (causes.BySwitchover(causes.HoldsData("n2")), "(switchover: n2 has the services' data);"),
+        (causes.ByResignation(causes.DiskStalled()), f"(resignation: {causes.DiskStalled()});"),
+    ],
+)
+def test_the_reason_for_a_move_has_one_pair_of_brackets(cause, said: str) -> None:
+    assert said in told(failovers=[Failover("node-1", "node-2", (cause,), 1100)]).body
+
+
 def test_a_failover_and_its_dead_machine() -> None:
     failover = Failover("node-1", "node-2", (causes.NoHeartbeat(),), 1100)
     assert told(failovers=[failover], begun=[DEAD]) == Message(
