@@ -1,8 +1,13 @@
 # shellcheck shell=sh
 # How scripts/install and scripts/setup get Python 3.15. They set $checkout, and source this file.
 
+# The directory in an environment into which scripts/setup fetches a Python.
+fetched_name=nefia-python
+# What a refusal says about the state of the machine.
+changes="Nothing was changed."
+
 say() { printf '%s\n' "$*" >&2; }
-refuse() { say "error: $1"; say "Nothing was changed.${2:+ $2}"; exit 1; }
+refuse() { say "error: $1"; say "$changes${2:+ $2}"; exit 1; }
 has() { command -v "$1" >/dev/null; }
 
 # Succeeds if $1 is Python 3.$2 or newer.
@@ -12,6 +17,16 @@ is_fit() { is_at_least "$1" 15 && has_venv "$1"; }
 
 # An environment links to its interpreter, so that must not be another link, such as pyenv's.
 real_python() { "$1" -I -c 'import os, sys; print(os.path.realpath(sys.executable))'; }
+
+# Succeeds if an installation in the directory $2 can rely on the Python $1, a path without links.
+# A service's user may be unable to run a Python in a home directory. A clone's Python goes with
+# that clone, and an upgrade deletes the Python that the old version has fetched into $2.
+is_lasting() {
+    case $1 in */.venv/* | */"$fetched_name"/*) return 1 ;; esac
+    for place in /home /root /tmp "$2"; do
+        case $1 in "$(readlink -m "$place")"/*) return 1 ;; esac
+    done
+}
 
 # Refuses unless $PYTHON can run nefia. The script takes no other Python in place of a named one.
 require_named_python() {
@@ -32,6 +47,7 @@ apt_get() {
 apt_install() {
     has apt-get && [ "$(id -u)" = 0 ] || return 0
     say "Installing $* with apt."
+    changes="Nothing was changed, except for the packages that apt has installed."
     set -- install --yes --no-install-recommends --no-remove "$@"
     if apt_get "$@" >/dev/null; then return; fi
     # A new server has no package lists, or outdated ones.

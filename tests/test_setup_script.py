@@ -1,4 +1,4 @@
-"""scripts/setup, with which the README's commands begin, on machines with several Pythons."""
+"""How scripts/setup and scripts/install get a Python, on machines with several or with none."""
 
 import shutil
 import subprocess
@@ -62,3 +62,38 @@ def test_a_failed_download_leaves_nothing(tmp_path: Path) -> None:
     half_done = f'[ "$3" != venv ] || mkdir -p "$4/bin"; {DEBIANS}'
     assert "could not be fetched" in said_by_setup(tmp_path, {"python3": half_done})
     assert not (tmp_path / "venv").exists()
+
+
+@pytest.mark.parametrize("files", [(), ("python/bin/python3",)])
+def test_a_failed_download_removes_nothing_that_was_there(tmp_path: Path, files) -> None:
+    (tmp_path / "venv").mkdir()
+    others = {f"venv/{name}": "" for name in files}
+    assert "could not be fetched" in said_by_setup(tmp_path, {"python3": DEBIANS, **others})
+    assert all((tmp_path / name).exists() for name in ("venv", *others))
+
+
+def test_a_refusal_admits_what_apt_has_installed(tmp_path: Path) -> None:
+    said = said_by_setup(tmp_path, {"apt-get": "exit 0", "id": "echo 0"})
+    assert "Python 3.10 or newer" in said
+    assert "Nothing was changed, except for the packages that apt has installed." in said
+
+
+@pytest.mark.parametrize(
+    ("python", "is_lasting"),
+    [
+        ("/usr/bin/python3.15", True),
+        ("/opt/python/bin/python3.15", True),
+        ("/data/local/bin/python3.15", True),
+        ("/data/local/lib/nefia/version-1/bin/python3.15", False),
+        ("/opt/another clone/.venv/bin/python3.15", False),
+        ("/opt/environment/nefia-python/bin/python3.15", False),
+        ("/root/python/bin/python3.15", False),
+    ],
+)
+def test_an_installation_relies_only_on_a_python_that_stays(
+    tmp_path: Path, python: str, is_lasting: bool
+) -> None:
+    (tmp_path / "local").symlink_to("/data/local")
+    script = '. scripts/python.sh && if is_lasting "$@"; then echo True; else echo False; fi'
+    argv = ["sh", "-euc", script, "-", python, tmp_path / "local/lib/nefia"]
+    assert subprocess.check_output(argv, cwd=ROOT, text=True) == f"{is_lasting}\n"
