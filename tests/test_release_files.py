@@ -38,6 +38,13 @@ def test_the_manuals_check_notices_a_damaged_download(tmp_path: Path):
     assert subprocess.run(check, shell=True, cwd=release).returncode != 0
 
 
+def test_nothing_is_published_with_a_library_past_its_end_of_life():
+    jobs = YAML(typ="safe").load(ROOT / ".github/workflows/release.yaml")["jobs"]
+    [check] = [it for it in jobs["build"]["steps"] if "-m tools.end_of_life" in it.get("run", "")]
+    assert check.keys() == {"name", "run"}, "it runs for each architecture, and may not fail"
+    assert "build" in jobs["publish"]["needs"]
+
+
 def test_the_sbom_has_only_the_conda_packages_of_which_a_file_is_carried(tmp_path: Path):
     installation = tmp_path / "installation"
     carried = tmp_path / "carried"

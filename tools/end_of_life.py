@@ -1,7 +1,8 @@
 """Fails if nefia carries a library that no longer gets security fixes.
 
-The weekly checks run `python -m tools.end_of_life`. It covers Python and OpenSSL, whose makers
-publish such dates. For the other libraries, `nox -s lock -- --upgrade` takes the newest version.
+The weekly checks and each release run `python -m tools.end_of_life`. It covers Python and OpenSSL,
+whose makers publish such dates. For the other libraries, `nox -s lock -- --upgrade` takes the
+newest version.
 """
 
 import sys

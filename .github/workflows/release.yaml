@@ -46,6 +46,12 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version-file: .python-version
+      - name: Check that each carried library still gets security fixes
+        run: |
+          python3 -m venv "$RUNNER_TEMP/venv"
+          "$RUNNER_TEMP/venv/bin/pip" install --constraint packaging/development.txt \
+              cryptography hatchling py-rattler
+          "$RUNNER_TEMP/venv/bin/python" -m tools.end_of_life
       - name: Build the image, and check that it runs
         run: |
           docker build --file Containerfile --tag "$IMAGE" \
@@ -59,8 +65,6 @@ jobs:
         run: |
           sudo apt-get update -qq
           sudo apt-get install --yes debian-archive-keyring mmdebstrap
-          python3 -m venv "$RUNNER_TEMP/venv"
-          "$RUNNER_TEMP/venv/bin/pip" install --constraint packaging/development.txt hatchling py-rattler
           sudo "$RUNNER_TEMP/venv/bin/python" -m tools.debian_package
           sudo "$RUNNER_TEMP/venv/bin/python" -m tools.sbom dist/nefia_*.deb
       - uses: actions/upload-artifact@v4
