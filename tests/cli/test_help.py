@@ -7,6 +7,7 @@ import pytest
 from click.shell_completion import ShellComplete
 
 from nefia.base import errors
+from nefia.cli.config.trial import PAUSED_SECONDS
 from nefia.cli.framework import commands_of
 from nefia.cli.help.examples import EXAMPLES
 from nefia.cli.help.exit_codes import OF_ANY_COMMAND, OF_COMMAND
@@ -122,4 +123,10 @@ def test_no_description_has_exit_codes_of_its_own():
 )
 def test_a_guide_lists_the_same_exit_codes_as_the_help(name, page):
     table = (ROOT / "docs" / page).read_text().partition("| exit code |")[2].partition("\n\n")[0]
-    assert {int(code) for code in re.findall(r"(?m)^\| (\d+)", table)} == set(OF_COMMAND[name])
+    rows = re.findall(r"(?m)^\| (\d+) .*\| (.+) \|$", table)
+    assert {int(code): meaning for code, meaning in rows} == OF_COMMAND[name]
+
+
+def test_the_help_of_a_push_names_the_wait_after_which_its_result_is_unknown():
+    assert PAUSED_SECONDS == 10 * 60
+    assert "ten minutes" in OF_COMMAND["config push"][errors.EXIT_UNKNOWN_OUTCOME]

@@ -33,8 +33,8 @@ _OF_A_TRIAL = {
     EXIT_OK: "The new version is in force. If you have stopped a service that it changes, the "
     "start of that service resumes the trial.",
     EXIT_FAILED: "With `service_failed`, the new version has failed, and no good version serves.",
-    EXIT_UNKNOWN_OUTCOME: "The result is unknown, since no leader answers. `nefia config history` "
-    "has it later.",
+    EXIT_UNKNOWN_OUTCOME: "The result is not known yet, as when no leader answers, or when no "
+    "version could run for ten minutes. `nefia config history` has it later.",
     EXIT_REVERTED: "The new version has failed, and the last good version serves again.",
 }
 _OF_A_TASK = {
@@ -70,7 +70,8 @@ OF_COMMAND = {
         EXIT_OK: "The handshake works, and no step has failed.",
         EXIT_FAILED: "A step has failed, or DEVICE is unknown.",
         EXIT_USAGE: "HOST is neither an address nor a name.",
-        EXIT_REFUSED: "It could not dial, or a step has failed because the hub moved meanwhile.",
+        EXIT_REFUSED: "It could not try a handshake, or a step has failed because the hub moved "
+        "meanwhile.",
     },
 }
 """The codes that tell more for one command. Its other codes are those of any command."""
