@@ -388,6 +388,10 @@ class ProgramBase(WithData):
         return self.user, self.group
 
 
+ISOLATED_NEFIA = ("-E", "-P", "-m", "nefia")
+"""With these words, Python runs nefia and imports nothing from PYTHONPATH or the directory."""
+
+
 @frozen(kw_only=True)
 class CommandConfig(ProgramBase):
     """A process that the leader keeps running, or runs at the times of its `schedule`."""
@@ -522,7 +526,8 @@ class CommandConfig(ProgramBase):
         """True if it runs `nefia queue work` directly. A wrapper may not pass SIGTERM on."""
         if ("queue", "work") not in pairwise(self.run):
             return False
-        return basename(self.run[0]) == "nefia" or self.run[1:3] == ("-m", "nefia")
+        is_module = self.run[1:3] == ("-m", "nefia") or self.run[1:5] == ISOLATED_NEFIA
+        return basename(self.run[0]) == "nefia" or is_module
 
 
 @frozen(kw_only=True)

@@ -8,7 +8,6 @@ While no run is due, that process is only a shell, which waits for the daemon to
 """
 
 import os
-import sys
 
 from attrs import evolve
 
@@ -17,11 +16,8 @@ from nefia.base.text import format_duration
 from nefia.config import ServiceConfig
 from nefia.config.schema.services import CommandConfig
 from nefia.guard.ipc import Start
-from nefia.services.guarded.worker_service import WorkerCommand
+from nefia.services.guarded.worker_service import NEFIA, WorkerCommand
 from nefia.services.interface import Tenure
-
-NEFIA = (sys.executable, "-E", "-P", "-m", "nefia")
-"""The service's PYTHONPATH and its directory are meant for the job, and not for nefia."""
 
 
 class ScheduledCommand(WorkerCommand):
