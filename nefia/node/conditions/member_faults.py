@@ -23,6 +23,8 @@ STOPPED_SECONDS = 180.0
 """A member whose daemon was stopped alerts only after this long: an upgrade or a reboot is over."""
 MAINTENANCE_SECONDS = 3600.0
 """A drained member alerts only after this long, however it was switched off."""
+RESUMED_SECONDS = 15.0
+"""A script resumes a member as soon as its daemon has started. It then gets this long to answer."""
 LACKING_SECONDS = 10.0
 """A new service reaches the members one by one. Lacking it is a fault only after this long, and so
 is a stalled disk."""
@@ -40,6 +42,8 @@ class MemberFaults:
         self._read_facts = read_facts
         self._unfit_since: dict[str, float] = {}
         self._silent_since: dict[str, float] = {}
+        self._excused_until: dict[str, float] = {}
+        """For each member whose silence is planned, when it alerts anyway."""
         self._stopped: set[str] = set()
         """The silent members that have said goodbye. Their links forget that too early: when the
         daemon connects again, and before it has answered."""
@@ -51,6 +55,7 @@ class MemberFaults:
     def holding(self) -> Iterator[LocatedCondition]:
         alive = self.alive()
         self._silent_since = {it: at for it, at in self._silent_since.items() if it not in alive}
+        self._excused_until = {it: at for it, at in self._excused_until.items() if it not in alive}
         self._stopped -= alive
         for node_id in sorted(self._raft.log.configuration.ids):
             if node_id not in alive:
@@ -77,13 +82,15 @@ class MemberFaults:
         since = self._silent_since.setdefault(node_id, now)
         if fault.is_stopped:
             self._stopped.add(node_id)
+        if seconds := self.excused_seconds(node_id):
+            self._excused_until[node_id] = min(since + seconds, now + RESUMED_SECONDS)
         return LocatedCondition(
             condition=fault.coded(),
             node_id=node_id,
             subject=(node_id,),
             event=events.Unreachable(limit),
             is_lasting=node_id in followers.silent(self._raft, now, limit),
-            alerts=now >= since + self.excused_seconds(node_id),
+            alerts=now >= self._excused_until.get(node_id, now),
         )
 
     def excused_seconds(self, node_id: str) -> float:
