@@ -194,11 +194,12 @@ class Gateways:
         Call it for each tunnel, even if it is no gateway, and before `open`. A standby calls it
         too, so that its takeover finds the table as it should be.
         """
-        if not self._isolation.note_tunnel(interface, networks):
-            return
-        if isolation.has_table():  # It may be another daemon's, or the one from the boot.
+        is_news = self._isolation.note_tunnel(interface, networks)
+        # Another daemon or a saved ruleset can bring a table at any time.
+        if not self._forwards.is_set() and isolation.has_table():
             self._forwards.set()
-        if self._forwards.is_set():
+            is_news = True
+        if is_news and self._forwards.is_set():
             self._isolation_due.set()  # The wait may end before it is this commit's turn.
             with self._clock.deadline_scope(self._clock.now() + OPEN_SECONDS):
                 await self._in_order(self._restore_isolation)

@@ -347,3 +347,15 @@ async def test_a_standby_that_forwards_puts_the_tunnel_into_its_table_in_advance
     await tunnel.prepare()
 
     assert machine.forwarded() == ["wg0"]
+
+
+@pytest.mark.simulated
+async def test_a_table_that_appears_after_a_standby_has_prepared_gets_the_tunnel(machine):
+    gateways = keeper.Gateways(TrioNodeClock())
+    await gateways.forward("wg0", OFFICE)
+    isolation.Isolation().begin(4)
+    assert machine.forwarded() == []
+
+    await gateways.forward("wg0", OFFICE)
+
+    assert machine.forwarded() == ["wg0"]
