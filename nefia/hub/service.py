@@ -218,9 +218,9 @@ class Tunnel:
             await self._connections.prepare(admission.peers)
             if admission.restriction:
                 await self._enforcer.prepare(admission.restriction)
-            if not link_exists(
-                self.config.interface
-            ):  # It may be foreign, or a start may be ahead.
+            # A link of this name is either somebody else's, whose packets must not be forwarded,
+            # or that of a start that has overtaken this work and has newer networks.
+            if not link_exists(self.config.interface):
                 await self._gateways.forward(self.config.interface, admission.named_networks)
 
     async def start(self, tenure: Tenure) -> None:

@@ -14,8 +14,9 @@ A repeated call cancels the previous call, whose answer may only be slow. So the
 rounds grow, no round begins while answers arrive, and the last call is left standing.
 
 But once most devices have answered, the rest are usually lost and not slow. Two *quick* rounds then
-take the place of the first. At 2 % loss, three calls leave out one device in 5,000. They are over
-after 0.4 s, when the first round would have begun, so a slow device loses little by them.
+take the place of the first. At 2 % loss, three calls leave out one device in 5,000. They usually
+begin 0.2 s and 0.4 s after the first calls. Answers that still arrive put them off, but none begins
+later than 0.85 s. That is 0.45 s after the first ordinary round, so a slow device loses little.
 
 The rounds of a thousand idle devices take seconds. So the working devices have a roll call of their
 own, which runs beside that of the others. It even begins while the tunnel's start is still adding
