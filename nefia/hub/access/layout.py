@@ -44,6 +44,7 @@ the process if it gets no socket, and the socket that owns the table is not clos
 also be a new requirement for hubs that need only the kernel.
 """
 
+from collections import defaultdict
 from collections.abc import Iterator
 from ipaddress import ip_network
 from itertools import product
@@ -96,6 +97,7 @@ _REPLIES = "replies"
 _WITHOUT_RULES = "without_rules"
 """The chain for the peers of a group that no rule mentions. They may still answer."""
 _OPENER_UNKNOWN = 127
+_IPV4_BYTES = 4
 _COUNTED_DROP = nft.expression("counter") + nft.drop()
 
 
@@ -164,16 +166,18 @@ def _peers_as_targets(restriction: Restriction) -> dict[AddressSet, frozenset[by
     targets = {rule.to for rule in restriction.access.rules if is_of_peers(rule.to)}
     if not targets:
         return {}
-    sets: dict[AddressSet, set[bytes]] = {
-        addresses_of(to, version): set() for to in targets for version in (IPV4, IPV6)
-    }
+    hosts: defaultdict[str, list[bytes]] = defaultdict(list)
     for network, group in restriction.groups.items():
         if group is not None and is_host(network):
-            address = network.partition("/")[0]
-            version = IPV6 if ":" in address else IPV4
-            for to in targets & {api.PEERS, api.OF_GROUP + group}:
-                sets[addresses_of(to, version)].add(packed(address))
-    return {each: frozenset(addresses) for each, addresses in sets.items()}
+            hosts[group].append(packed(network.partition("/")[0]))
+    sets = {}
+    for to in targets:
+        groups = [*hosts] if to == api.PEERS else [api.named_group(to)]
+        addresses = frozenset(address for group in groups for address in hosts[group])
+        of_ipv4 = frozenset(address for address in addresses if len(address) == _IPV4_BYTES)
+        sets[addresses_of(to, IPV4)] = of_ipv4
+        sets[addresses_of(to, IPV6)] = addresses - of_ipv4
+    return sets
 
 
 def _replies() -> Iterator[bytes]:

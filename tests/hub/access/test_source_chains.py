@@ -1,5 +1,9 @@
 """What the kernel has to validate grows with the groups, and not with the peers."""
 
+from ipaddress import ip_network
+from itertools import product
+from random import Random
+
 import pytest
 
 from nefia.hub.access.expressions import IPV4, IPV6
@@ -55,3 +59,22 @@ def test_a_target_of_peers_has_their_own_addresses_and_no_routed_or_blocked_one(
     assert sets[addresses_of("group:printers", IPV4)] == {packed("10.77.0.3")}
     assert sets[addresses_of("group:printers", IPV6)] == {packed("fd00::3")}
     assert sets[addresses_of("peers", IPV4)] == {packed("10.77.0.2"), packed("10.77.0.3")}
+
+
+def test_each_target_has_exactly_the_addresses_of_its_peers():
+    random = Random(0)
+    networks = [f"10.8.0.{n}/32" for n in range(20)] + [f"fd00::{n}/128" for n in range(1, 20)]
+    networks += ["10.9.0.0/24", "fd01::/64"]
+    groups = {each: random.choice(["staff", "printers", "", None]) for each in networks}
+    targets = ("peers", "group:printers", "group:nobody")
+
+    sets = layout_of("wg0", restriction(groups, *(f"staff {to}" for to in targets))).sets
+
+    for to, (number, version) in product(targets, ((4, IPV4), (6, IPV6))):
+        expected = set()
+        for text, group in groups.items():
+            network = ip_network(text)
+            is_meant = group is not None and to in ("peers", f"group:{group}")
+            if is_meant and network.version == number and network.num_addresses == 1:
+                expected.add(network.network_address.packed)
+        assert sets[addresses_of(to, version)] == expected
