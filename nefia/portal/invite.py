@@ -7,6 +7,7 @@ from starlette.responses import RedirectResponse, Response
 from nefia.api.hub import people as api
 from nefia.api.hub.access_answers import Regrouping
 from nefia.api.hub.guests import is_whole_address
+from nefia.api.hub.subjects import as_typed
 from nefia.base.text import MAX_PEER_NAME_CHARACTERS
 from nefia.portal import gains, grants, words
 from nefia.portal.visit import PAGE_ROWS, Visit, fact_of
@@ -35,7 +36,7 @@ async def _guest_with_address(visit: Visit) -> api.Person | None:
         return None
     page = await visit.site.ask(api.PortalPeople(typed, "active", PAGE_ROWS, secret=visit.secret))
     guests = (each for each in page.people if each.issuer is None)
-    return next((each for each in guests if each.subject.casefold() == typed.casefold()), None)
+    return next((it for it in guests if as_typed(it.subject).casefold() == typed.casefold()), None)
 
 
 async def _choose_person(visit: Visit) -> Response:
@@ -102,7 +103,8 @@ async def _facts(visit: Visit, person: api.Person | None) -> dict[str, str | Non
         return {"group": person.group, "expires": visit.times.for_input(person.expires_at)}
     name = _typed_name(visit.query("new"))
     page = await visit.site.ask(api.PortalPeople(name, None, PAGE_ROWS, secret=visit.secret))
-    return {"namesakes": fact_of(it.id for it in page.people if name in (it.name, it.subject))}
+    namesakes = (it.id for it in page.people if name in (it.name, as_typed(it.subject)))
+    return {"namesakes": fact_of(namesakes)}
 
 
 async def _effects(

@@ -9,6 +9,8 @@ from nefia.base.errors import Overloaded
 from nefia.hub.actions import help_desk
 from nefia.portal import words
 from nefia.portal.site import Site
+from nefia.state.commands import ChangePerson
+from nefia.state.records import Identity
 from tests.hub.actions.office import new_key
 from tests.hub.actions.payroll_policy import POLICY
 from tests.portal.payroll_office import admin, page_of, person, preview_of_list
@@ -176,12 +178,13 @@ async def test_a_guests_history_has_their_devices_and_invitations(web, admin):
 
 
 @pytest.mark.release
-async def test_a_guest_whom_a_command_adds_again_has_none_of_the_deleted_guests_history(web, admin):
+async def test_a_guest_whom_0_11_has_added_again_has_none_of_the_deleted_guests_history(web, admin):
     await web.office.ask("person_set", who="Ivy", group="finance")
     await web.office.ask("person_delete", who="Ivy")
-    await web.office.ask("person_add", name="Ivy")
+    await web.office.commit(ChangePerson(Identity.local("Ivy"), "Ivy"))
+    await web.office.ask("person_suspend", who="Ivy")
     [only] = (await admin.follow(await page_of(web, admin, "Ivy"), HISTORY)).rows
-    assert "is added" in only
+    assert "is suspended" in only
 
 
 async def test_a_search_finds_an_account_an_address_behind_a_router_and_a_loss(web, admin):

@@ -1,6 +1,5 @@
 """The action by which the portal's administrators invite a list of people."""
 
-import re
 from typing import Annotated, Self
 
 from msgspec import Meta, Struct
@@ -10,6 +9,7 @@ from nefia.api.hub.access_answers import Regroupings
 from nefia.api.hub.grants import check_valid
 from nefia.api.hub.people import IsNamesake, Person, ShortText
 from nefia.api.hub.portal import NewSecret, WithSecret, check_secret
+from nefia.api.hub.subjects import is_address
 from nefia.api.hub.tunnels import check_change
 from nefia.api.values import Duration, Name
 from nefia.base.errors import InvalidArgument
@@ -23,8 +23,7 @@ def is_whole_address(subject: str) -> bool:
 
     Up to 0.11.0, a list made the subject from the device's name, which has a limited length.
     """
-    is_address = re.fullmatch(r"[^\s@]+@[^\s@]+", subject) is not None
-    return is_address and len(subject) != MAX_PEER_NAME_CHARACTERS
+    return is_address(subject) and len(subject) != MAX_PEER_NAME_CHARACTERS
 
 
 class Guest(Params):

@@ -100,7 +100,7 @@ def _with_id(roster: Roster, person_id: str) -> Person | None:
 
 
 def _since_last_deletion(events: Sequence[Event], person_id: str) -> Sequence[Event]:
-    """A command can add a guest under a forgotten guest's name, and so with that guest's id."""
+    """Up to 0.11.0, a new guest got the id of a forgotten guest of the same name."""
     for at in reversed(range(len(events))):
         what = what_happened(events[at]) if person_id in events[at].detail else None
         if isinstance(what, PersonDeleted) and what.person == person_id and not what.stays_refused:

@@ -3,6 +3,7 @@
 import secrets
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from hashlib import sha256
 from typing import Literal
 
@@ -28,10 +29,10 @@ from nefia.hub.hubs import Hubs, hub_of
 from nefia.hub.peers import claims, peer_settings
 from nefia.hub.peers.free_addresses import room_of
 from nefia.hub.people import comparison, holder, namesakes, obstacles
-from nefia.hub.people.listing import Roster, known_people, people_called
-from nefia.state.commands import AddGrant, Command, RevokeGrants, Step
+from nefia.hub.people.listing import Roster, guest_for, known_people, people_called
+from nefia.state.commands import AddGrant, ChangePerson, Command, RevokeGrants, Step
 from nefia.state.limits import DAY_MS
-from nefia.state.records import Denial, Grant, GrantKind, Identity, Outcome, Person, SweepOutcome
+from nefia.state.records import Denial, Grant, GrantKind, Outcome, Person, SweepOutcome
 from nefia.state.tables import page_of
 from nefia.state.tunnels import holders, rule
 from nefia.state.tunnels.grants import MAX_INVITATIONS
@@ -129,7 +130,12 @@ class GrantActions:
                 f"browsers make passkeys only for a host name, and the portal is at {portal.url}",
                 hint="put a name into its url, or make the link without a passkey",
             )
-        name = await self._subject_for_link(composed(request.name))
+        guest = await self._guest_for_link(composed(request.name))
+        # With a record, the guest's id stays theirs after the last sign-in has ended.
+        if guest != self._node.machine.tunnels.person(guest.identity):
+            with suppress(TooLarge):  # A full state must not keep its administrators out.
+                await self.commit(ChangePerson(guest.identity, guest.name))
+        name = guest.subject
         link = Grant(hash_of(secret), GrantKind.LINK, service, name, may_enrol=request.passkey)
         link = await self.add(link, request.valid.ms if request.valid else LINK_MS)
         await self._hubs.record(SignInLinkChanged(link.name, "made"))
@@ -145,7 +151,12 @@ class GrantActions:
     async def sign_in_revoke(self, request: api.SignInRevoke) -> api.Revoked:
         await self._node.replica.read()
         who = "" if request.who == api.EVERYONE else composed(request.who)
-        return await self.revoke(RevokeGrants(who), request.request_id)
+        revoked = (await self.revoke(RevokeGrants(who), request.request_id)).revoked
+        # A guest's sign-ins go by their subject, which may have the mark of a generation.
+        if who and (subject := (await guest_for(self._hubs, who)).subject) != who:
+            request_id = request.request_id and f"{request.request_id} guest"
+            revoked += (await self.revoke(RevokeGrants(subject), request_id)).revoked
+        return api.Revoked(revoked)
 
     def portal(self) -> tuple[PortalConfig, str]:
         """Return this node's portal and the name of its tunnel. Raises InvalidConfiguration."""
@@ -204,7 +215,10 @@ class GrantActions:
         self.require_group(person)
         tunnels = self._node.machine.tunnels
         comparison.require_stated_terms(grant, person, tunnels, self._hubs.now())
-        return await self.store_invitation(grant, secret, request.valid, "", warnings)
+        # A new guest gets a record, so that their id stays theirs after the link has ended.
+        is_known = await self._hubs.in_thread(lambda: roster.with_identity(person.identity))
+        first = [] if is_known else [ChangePerson(person.identity, person.name)]
+        return await self.store_invitation(grant, secret, request.valid, "", warnings, first=first)
 
     def require_group(self, person: Person) -> None:
         holder.require_group(person, filter(None, [self.configured()]))
@@ -312,8 +326,8 @@ class GrantActions:
             obstacle=obstacles.of_invitation(tunnels, grant, self._hubs.now()),
         )
 
-    async def _subject_for_link(self, who: str) -> str:
-        """Return the subject of the guest whom a link signs in, who may be new.
+    async def _guest_for_link(self, who: str) -> Person:
+        """Return the guest whom a link signs in, who may be new.
 
         Refuse a name that two guests share, or that would give a known guest a second identity. A
         link signs an administrator in while the provider refuses everybody. So the people at the
@@ -323,7 +337,7 @@ class GrantActions:
         same, alike = known.match(who)
         now = self._hubs.now()
         if same and same.id == who and same.identity.is_local:
-            return same.subject
+            return same
         called = [each for each in await people_called(self._hubs, who) if each.identity.is_local]
         if len(called) > 1:
             raise namesakes.is_shared(who, called, now)
@@ -332,9 +346,10 @@ class GrantActions:
             add = "for somebody else, first run nefia person add NAME --namesake"
             raise namesakes.is_in_doubt(who, leavers, now, add)
         is_meant = same and (same.identity.is_local or same.id == who)
-        if same and is_meant and same.identity != Identity.local(who):
+        guest = await guest_for(self._hubs, who)
+        if same and is_meant and same.identity != guest.identity:
             raise namesakes.is_known(who, same, now, "give their subject")
-        return who
+        return guest
 
     def inviting(self, invitation: Grant, valid: Duration | None, by: str) -> AddGrant:
         """Return the command that stores an invitation."""

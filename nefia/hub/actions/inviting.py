@@ -9,7 +9,7 @@ from msgspec import json
 from msgspec.structs import replace
 
 from nefia.admin.actions.action import performs
-from nefia.api.hub import grants, guests
+from nefia.api.hub import grants, guests, subjects
 from nefia.api.hub.people import PortalInvitePerson
 from nefia.api.hub.portal import Reason, refusal
 from nefia.base.errors import Conflict, InvalidArgument, Permission
@@ -224,12 +224,13 @@ class Inviting:
         now = self._hubs.now()
         if rule.standing(same, now) != "active":
             raise namesakes.is_known(name, same, now)
-        if not (namesakes.is_address(subject) and guests.is_whole_address(same.subject)):
+        address = namesakes.typed_subject(same.identity)
+        if not (subjects.is_address(subject) and guests.is_whole_address(address)):
             return None, [same]
         has_devices = People(self._hubs.node.machine.tunnels).devices(same.identity)
         inherits_group = same.group and not request.person_group
         has_namesake = any(each.identity != same.identity for each in people.called(subject))
-        is_other_address = same.subject.casefold() != subject.casefold()
+        is_other_address = address.casefold() != subject.casefold()
         if is_other_address or has_namesake or inherits_group or has_devices:
             raise namesakes.is_known(name, same, now)
         has_name = self._hubs.node.machine.tunnels.person(same.identity).name

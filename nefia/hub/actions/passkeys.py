@@ -15,6 +15,7 @@ from nefia.config.tunnel.peer_names import composed
 from nefia.hub.actions.gate import Gate, act_as
 from nefia.hub.actions.grants import hash_of, new_secret
 from nefia.hub.actions.portal import SIGN_IN_MS
+from nefia.hub.people.listing import guest_for
 from nefia.state.commands import AddGrant, AddPasskey, RevokePasskeys, UsePasskey
 from nefia.state.records import Grant, GrantKind, Identity, Passkey, SweepOutcome
 from nefia.state.tunnels.passkeys import Passkeys
@@ -129,13 +130,19 @@ class PasskeyActions:
     @performs(api.PasskeyRevoke)
     async def passkey_revoke(self, request: api.PasskeyRevoke) -> Revoked:
         await self._node.replica.read()
-        return await self._revoke(RevokePasskeys(composed(request.who)), request.request_id)
+        who = await self._as_stored(request.who)
+        return await self._revoke(RevokePasskeys(who), request.request_id)
 
     @performs(api.PortalRevokePasskey)
     async def portal_revoke_passkey(self, request: api.PortalRevokePasskey) -> Revoked:
         async with self._gate.turn(request):
             grant = await self._gate.admin(request.secret)
-            return await self._revoke(RevokePasskeys(composed(request.who), grant.hash))
+            who = await self._as_stored(request.who)
+            return await self._revoke(RevokePasskeys(who, grant.hash))
+
+    async def _as_stored(self, who: str) -> str:
+        """Return the subject for which a name stands. An id is returned as it is."""
+        return (await guest_for(self._hubs, composed(who))).subject
 
     async def _revoke(self, command: RevokePasskeys, request_id: str = "") -> Revoked:
         is_retry = self._node.machine.remembers(request_id)

@@ -18,6 +18,7 @@ from nefia.api.hub import losses
 from nefia.api.hub import people as api
 from nefia.api.hub.access_answers import Regroupings
 from nefia.api.hub.portal import refusal
+from nefia.api.hub.subjects import is_address
 from nefia.api.losses import require_accepted
 from nefia.base.errors import Conflict, InvalidArgument, InvalidConfiguration, NefiaError
 from nefia.base.text import listed
@@ -83,13 +84,13 @@ class PersonAdmin:
     @performs(api.PersonAdd)
     async def person_add(self, request: api.PersonAdd) -> api.PersonDetail:
         await self._node.replica.read()
-        identity = Identity.local(composed(request.name))
+        account = None
         if request.subject:
             if (openid := self._grants.portal()[0].openid) is None:
                 hint = "leave out the subject, or add openid to the portal"
                 raise InvalidConfiguration("the portal has no provider", hint=hint)
-            identity = Identity(openid.issuer, request.subject)
-        return await self._add(request, identity, Attempt.of(self._hubs, request), by="")
+            account = Identity(openid.issuer, request.subject)
+        return await self._add(request, account, Attempt.of(self._hubs, request), by="")
 
     @performs(api.PersonSet)
     async def person_set(self, request: api.PersonSet) -> api.PersonDetail:
@@ -154,12 +155,7 @@ class PersonAdmin:
     @performs(api.PortalAddPerson)
     async def portal_add_person(self, request: api.PortalAddPerson) -> api.PersonDetail:
         async with self._gate.visit(request, admin=True) as visit:
-            identity = Identity.local(composed(request.name))
-            roster = Roster.of(self._hubs)
-            if rule.person_of(identity, roster.records).is_forgotten:
-                guest = await self._hubs.in_thread(lambda: roster.new_guest(identity.subject))
-                identity = guest.identity
-            added = await self._add(request, identity, visit.attempt, visit.grant.hash)
+            added = await self._add(request, None, visit.attempt, visit.grant.hash)
             return await _within(visit, added)
 
     @performs(api.PortalSetPerson)
@@ -190,21 +186,22 @@ class PersonAdmin:
     async def _add(
         self,
         request: api.PersonAdd | api.PortalAddPerson,
-        identity: Identity,
+        account: Identity | None,
         attempt: Attempt,
         by: str,
     ) -> api.PersonDetail:
+        """Add the person with this `account` at the provider, or else a guest."""
         if first := attempt.first_answer(_Effects):
             return await self._answer(first)
         name = composed(request.name)
         roster = Roster.of(self._hubs)
-        if identity.is_local and request.is_namesake:
-            identity = (await self._hubs.in_thread(lambda: roster.new_guest(name))).identity
+        guest = roster.new_guest if request.is_namesake else roster.guest_for
+        identity = account or (await self._hubs.in_thread(lambda: guest(name))).identity
         known = await self._hubs.in_thread(lambda: roster.with_identity(identity))
         if known and known.is_deleted and known.is_suspended:
             raise namesakes.is_known(name, known, roster.now)
         # Two humans may share a name, and a script would go on to give the first one a new group.
-        is_by_name = identity.is_local and not namesakes.is_address(name)
+        is_by_name = identity.is_local and not is_address(name)
         if known and is_by_name and not attempt.is_repeat:
             raise namesakes.is_known(name, known, roster.now)
         if identity.is_local and not known:

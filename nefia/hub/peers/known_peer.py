@@ -19,6 +19,7 @@ from nefia.config.tunnel.client_file import Settings
 from nefia.config.tunnel.peer_names import composed
 from nefia.config.tunnel.wg_quick import WireguardPeer
 from nefia.hub.peers.lost_keys import is_lost_key
+from nefia.hub.people.namesakes import is_guest_added_as
 from nefia.hub.search import Search
 from nefia.state.records import ClientSettings, Identity, PeerProfile, PeerState, TunnelPeer
 from nefia.state.tunnels.rule import PersonRecords, Terms
@@ -138,7 +139,7 @@ class KnownPeer:
         }
         for name in PLAIN_SETTINGS:
             values[name] = str(getattr(self, name) or ""), str(getattr(asked, name) or "")
-        is_guests = self.identity == Identity.local(asked.owner)
+        is_guests = is_guest_added_as(self.identity, asked.owner)
         values["owner"] = asked.owner if is_guests else self.owner or self.person or "", asked.owner
         values["person"] = self.person or "", holder.id if holder else ""
         own = _texts(self.client)

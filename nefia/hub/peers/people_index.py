@@ -15,6 +15,7 @@ from typing import TypeAlias
 from attrs import frozen
 from msgspec.structs import replace
 
+from nefia.hub.people.namesakes import names_of
 from nefia.hub.search import folded
 from nefia.state.records import Grant, GrantKind, Identity, PeerProfile, Person, TunnelPeer
 from nefia.state.tunnels import rule
@@ -106,7 +107,7 @@ class PeopleIndex:
     def by_any_name(self) -> dict[str, list[Person]]:
         groups: defaultdict[str, list[Person]] = defaultdict(list)
         for person in self.everybody:
-            for name in person.all_names:
+            for name in names_of(person):
                 groups[name].append(person)
         return dict(groups)
 

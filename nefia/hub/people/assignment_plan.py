@@ -183,7 +183,7 @@ class Planner:
         if alike:
             hint = "give the id of that person, or first add a namesake as a person"
             raise namesakes.is_in_doubt(name, alike, self.roster.now, hint)
-        guest = self.roster.new_guest(name) if self.by else self.roster.guest_of_command(name)
+        guest = self.roster.new_guest(name)
         self._added[name] = guest
         self._added[guest.id] = guest  # A refusal of a later row advises to give the id.
         self._known.add(guest)

@@ -19,7 +19,7 @@ from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.people import comparison, namesakes
 from nefia.hub.people.listing import Roster
 from nefia.state.commands import AddDeviceOfPerson, AddTunnelPeerV4
-from nefia.state.records import Identity, Person
+from nefia.state.records import Person
 from nefia.state.tunnels import rule, validation
 
 
@@ -39,7 +39,8 @@ def for_owner(owner: str, roster: Roster, *, is_namesake: bool) -> Person:
         return roster.find(owner)
     subject = composed(owner)
     validation.check_person(subject)
-    if guest := roster.with_identity(Identity.local(subject)):
+    guest = roster.guest_for(subject)
+    if roster.with_identity(guest.identity):
         roster.find(subject)  # It refuses a name that somebody else has too.
         return guest
     same, alike = roster.known_people(but=()).match(subject)
@@ -53,7 +54,7 @@ def for_owner(owner: str, roster: Roster, *, is_namesake: bool) -> Person:
             step = f"they are kept out, as nefia person show {likeliest.id} says"
         hint = f"if so, {step}; if it is somebody else, add --namesake"
         raise namesakes.is_in_doubt(subject, alike, roster.now, hint)
-    return roster.guest_of_command(subject)
+    return guest
 
 
 def require_group(person: Person, services: Iterable[ServiceConfig]) -> None:

@@ -8,6 +8,7 @@ from attrs import frozen
 from msgspec.structs import replace
 
 from nefia.api.hub import people as api
+from nefia.api.hub import subjects
 from nefia.base.errors import NotFound
 from nefia.base.text import format_instant
 from nefia.config.tunnel.peer_names import composed
@@ -54,7 +55,7 @@ class Roster:
         if identified := self.index.by_id.get(who):
             return identified[0]
         found = self.called(who)
-        if not any(each.name == composed(who) or each.subject == who for each in found):
+        if not any(_goes_by(each, who) for each in found):
             hint = "nefia person list has the names and ids; nefia person add adds somebody new"
             raise NotFound(f"there is no person {who}", hint=hint, reason="no_such_person")
         if len(found) > 1:
@@ -66,24 +67,29 @@ class Roster:
         people = self.index.by_any_name
         return {*people.get(name, ()), *people.get(composed(name), ())}
 
+    def guest_for(self, text: str) -> Person:
+        """Return the guest, known or new, for whom a typed name or address stands.
+
+        It is the first generation of the text that is not spent (`api.hub.subjects`). Every typed
+        text becomes an identity here, so a deleted guest's id passes to nobody.
+        """
+        generations = (Identity.local(subjects.of_generation(text, it)) for it in count(1))
+        who = next(each for each in generations if not self._is_spent(each))
+        return self.with_identity(who) or Person(who.issuer, who.subject, text)
+
+    def _is_spent(self, who: Identity) -> bool:
+        """Up to 0.11.0, a new guest could be invited under the record of a forgotten guest."""
+        return rule.person_of(who, self.records).is_forgotten and not self.with_identity(who)
+
     def new_guest(self, subject: str, name: str = "", beside: Container[Identity] = ()) -> Person:
         """Return a guest who shares nothing with anybody, even if they share the name.
 
-        The id comes from the subject, and the history and open pages go by the id. So the subject
-        of a deleted guest is taken too, and so are the identities `beside` this guest in a list.
+        `beside` has the identities of the other new guests of a list.
         """
         numbered = (f"{subject[:MAX_NUMBERED_CHARACTERS]} ({number})" for number in count(2))
-        identities = map(Identity.local, chain([subject], numbered))
-        free = next(it for it in identities if not (it in beside or self._was_ever_known(it)))
+        identities = (self.guest_for(each).identity for each in chain([subject], numbered))
+        free = next(it for it in identities if not (it in beside or self.with_identity(it)))
         return Person(free.issuer, free.subject, name or subject)
-
-    def _was_ever_known(self, who: Identity) -> bool:
-        return (who.issuer, who.subject) in self.records or self.with_identity(who) is not None
-
-    def guest_of_command(self, subject: str) -> Person:
-        """Return the new guest whom a command names. A later command finds them by this subject."""
-        who = Identity.local(subject)
-        return Person(who.issuer, subject, subject)
 
     def named(self, who: Identity) -> Person:
         """Return a person with a name to show, even if they have no record."""
@@ -100,10 +106,9 @@ class Roster:
         """Return the address or else the id of a person who has a namesake, and otherwise ""."""
         for person in self.index.by_id.get(person_id, ()):
             if self.index.name_counts[folded(person.name)] > 1:
-                has_address = person.identity.is_local and namesakes.is_address(person.subject)
-                return (
-                    person.subject if has_address and person.subject != person.name else person.id
-                )
+                subject = namesakes.typed_subject(person.identity)
+                has_address = person.identity.is_local and subjects.is_address(subject)
+                return subject if has_address and subject != person.name else person.id
         return ""
 
     def known_people(self, but: Container[Identity | None]) -> KnownPeople:
@@ -176,6 +181,12 @@ class Roster:
         return format_instant(expires_ms + self.wall_offset_ms) if expires_ms else None
 
 
+def _goes_by(person: Person, text: str) -> bool:
+    """Tell whether the text is the person's present name or their subject."""
+    is_subject = text in (person.subject, namesakes.typed_subject(person.identity))
+    return is_subject or person.name == composed(text)
+
+
 def _by_name(peers: Iterable[TunnelPeer]) -> list[TunnelPeer]:
     return sorted(peers, key=lambda peer: (peer.name, peer.public_key))
 
@@ -199,6 +210,11 @@ async def known_people(hubs: Hubs, but: Identity | None = None) -> KnownPeople:
 async def people_called(hubs: Hubs, name: str) -> set[Person]:
     roster = Roster.of(hubs)
     return await hubs.in_thread(lambda: roster.called(name))
+
+
+async def guest_for(hubs: Hubs, text: str) -> Person:
+    roster = Roster.of(hubs)
+    return await hubs.in_thread(lambda: roster.guest_for(text))
 
 
 async def find_person(hubs: Hubs, who: str) -> Person:

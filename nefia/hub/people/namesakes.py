@@ -14,6 +14,7 @@ from collections.abc import Collection, Hashable, Iterable, Iterator
 from functools import lru_cache
 from typing import NamedTuple
 
+from nefia.api.hub.subjects import ADDRESS, as_typed, is_address
 from nefia.base.errors import Conflict
 from nefia.base.text import listed
 from nefia.config.tunnel.peer_names import as_name, composed
@@ -21,7 +22,6 @@ from nefia.state.records import Identity, Person
 from nefia.state.tunnels import rule
 
 _APOSTROPHES = re.compile("['\N{RIGHT SINGLE QUOTATION MARK}]")
-_ADDRESS = re.compile(r"([^\s@]+)@[^\s@]+")
 _NUMBER = re.compile(r" \(\d+\)$")
 """Ends the subject of a guest whose name or address was another guest's subject already."""
 _IMPERSONAL = re.compile(
@@ -56,11 +56,12 @@ class KnownPeople:
     def add(self, person: Person) -> None:
         """Let the later rows of a list find the person of an earlier row."""
         self._by_id[person.id] = person
-        forms = _forms(*person.all_names, _NUMBER.sub("", person.subject))
+        subject = typed_subject(person.identity)
+        forms = _forms(*names_of(person), _NUMBER.sub("", subject))
         for likeness in {it for text in forms for it in _likenesses_offered(text)}:
             self._by_likeness[likeness].append(person)
         if person.identity.is_local:
-            self._by_likeness["subject", person.subject].append(person)
+            self._by_likeness["subject", subject].append(person)
 
     def match(self, subject: str, name: str = "") -> Match:
         """`subject` would identify the guest: an email address, or else the name.
@@ -81,7 +82,7 @@ class KnownPeople:
             sought.add(("subject", as_name(subject.lower())))
         found = {person for it in sought for person in self._by_likeness.get(it, ())}
         alike = sorted(found, key=lambda person: (self._is_active(person), person.name, person.id))
-        exact = [each for each in alike if each.identity == Identity.local(subject)]
+        exact = [each for each in alike if is_guest_added_as(each.identity, subject)]
         if not exact and (identified := self._by_id.get(_spelling(subject))):
             return Match(identified, [])
         same = exact or [each for each in alike if _spelling(subject) in self._spellings(each)]
@@ -90,30 +91,41 @@ class KnownPeople:
     def called(self, name: str) -> list[Person]:
         """Return everybody who has or had exactly this name, also in a list's earlier rows."""
         alike = self._by_likeness.get(_words(name), ())
-        return [each for each in alike if composed(name) in map(composed, each.all_names)]
+        return [each for each in alike if composed(name) in map(composed, names_of(each))]
 
     def _is_active(self, person: Person) -> bool:
         return rule.standing(person, self._now) == "active"
 
     def _spellings(self, person: Person) -> set[str]:
         if not self._is_active(person):
-            return set(map(_spelling, person.all_names))
+            return set(map(_spelling, names_of(person)))
         if not person.identity.is_local:
             return set()
+        subject = _spelling(typed_subject(person.identity))
         if person.former_names:
-            return {_spelling(person.subject), _spelling(person.name)}
-        return {_spelling(person.subject)}
+            return {subject, _spelling(person.name)}
+        return {subject}
 
 
-def is_address(text: str) -> bool:
-    return _ADDRESS.fullmatch(text) is not None
+def typed_subject(who: Identity) -> str:
+    """Return a person's subject as people type it. See `api.hub.subjects`."""
+    return as_typed(who.subject) if who.is_local else who.subject
+
+
+def is_guest_added_as(who: Identity | None, text: str) -> bool:
+    return who is not None and who.is_local and text in (who.subject, as_typed(who.subject))
+
+
+def names_of(person: Person) -> set[str]:
+    """Return each name that the person has or had, and their subject as stored and as typed."""
+    return {*person.all_names, typed_subject(person.identity)}
 
 
 @lru_cache(maxsize=1024)
 def _spelling(text: str) -> str:
     """A list makes the subject Tom-OHara from Tom O'Hara. In an address, every sign counts."""
     folded = unicodedata.normalize("NFKC", text).casefold()
-    if _ADDRESS.fullmatch(folded):
+    if ADDRESS.fullmatch(folded):
         return folded
     return " ".join(re.split(r"[\s,-]+", _APOSTROPHES.sub("", folded))).strip()
 
@@ -132,14 +144,14 @@ def _words(text: str) -> str:
 
 def _likenesses_offered(text: str) -> Iterator[Hashable]:
     yield _words(text)
-    if address := _ADDRESS.fullmatch(text):
+    if address := ADDRESS.fullmatch(text):
         yield "mailbox", _words(address[1])
 
 
 def _likenesses_sought(text: str) -> Iterator[Hashable]:
     """A mailbox is alike a name, but not the same mailbox at another company."""
     yield _words(text)
-    if address := _ADDRESS.fullmatch(text):
+    if address := ADDRESS.fullmatch(text):
         yield _words(address[1])
     else:
         yield "mailbox", _words(text)
@@ -147,7 +159,7 @@ def _likenesses_sought(text: str) -> Iterator[Hashable]:
 
 
 def _own_words(text: str) -> list[str]:
-    address = _ADDRESS.fullmatch(text)
+    address = ADDRESS.fullmatch(text)
     return _words(address[1] if address else text).split()
 
 
@@ -159,8 +171,9 @@ def described(person: Person, now: int) -> str:
     """Return enough for an administrator to recognize the person."""
     facts = [person.id]
     shown_names = map(_spelling, (person.name, *person.former_names[-1:]))
-    if person.identity.is_local and _spelling(person.subject) not in shown_names:
-        facts.append(person.subject)
+    subject = typed_subject(person.identity)
+    if person.identity.is_local and _spelling(subject) not in shown_names:
+        facts.append(subject)
     if person.former_names:
         facts.append(f"formerly {person.former_names[-1]}")
     if (standing := rule.standing(person, now)) != "active":

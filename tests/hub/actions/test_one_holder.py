@@ -53,7 +53,8 @@ async def in_portal(office, **options):
 
 
 async def many_in_portal(office, **options):
-    listed = [{"device": "laptop", "person": "Ivy", **options}]
+    ivy = (await office.ask("person_show", who="Ivy"))["person"]["id"]
+    listed = [{"device": "laptop", "person": ivy, **options}]
     await (await office.admin())("assign_many", assignments=listed)
 
 
@@ -505,18 +506,15 @@ async def test_a_former_name_never_means_the_namesake(office, way, fate):
         assert former in raised.value.hint
         assert hire in raised.value.hint
     for whose in ({"owner": "Tom"}, {"person": "Tom"}):
-        # The merged guest's subject passes to nobody, so `owner` finds no guest who has it.
-        is_unknown = way is merged and "owner" in whose
-        reason = ("known_person" if fate else "alike") if is_unknown else "namesakes"
-        with refused(reason):
+        with refused("namesakes"):
             await add(office, "phone", **whose)
-        with refused(reason):
+        with refused("namesakes"):
             await office.invite("phone", **whose)
     with refused("namesakes"):
         await assign(office, "Tom", keep_key=True)
     with refused("namesakes"):
         await office.ask("person_merge", who="Ivy", into="Tom")
-    with refused("alike" if way is merged and not fate else "known_person"):
+    with refused("known_person"):
         await ada("invite_person", name="phone", new_person="Tom")
 
     assert office.tunnels.digest() == before

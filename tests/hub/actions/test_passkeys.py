@@ -56,6 +56,17 @@ async def test_a_passkey_signs_in_after_a_failover(three):
     assert (await three.history())[-1][0] == f"Jürgen K signs in with the passkey {passkey['id']}"
 
 
+@pytest.mark.release
+async def test_a_name_revokes_the_passkey_of_a_deleted_administrators_successor(office):
+    await enrol(office)
+    [first] = await listed(office)
+    await office.ask("person_delete", who="ada")
+    await enrol(office)
+    [second] = await listed(office)
+    assert second["person"] != first["person"]
+    assert (await office.ask("passkey_revoke", who="ada"))["revoked"] == 1
+
+
 async def test_a_user_handle_cannot_be_derived_from_the_name(office):
     handles = set()
     for _ in range(2):

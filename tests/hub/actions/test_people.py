@@ -155,7 +155,8 @@ async def test_a_refusal_records_no_stranger_and_touches_no_guest(office):
 
 async def test_a_full_cluster_still_suspends_the_owner_of_a_device(office, monkeypatch):
     monkeypatch.setattr("nefia.state.tunnels.people.MAX_PEOPLE", 0)
-    await (await office.invite("gina")).use()
+    await (await office.invite_as_0_10("gina", owner="")).use()
+    await office.admin()
     with pytest.raises(TooLarge):
         await office.ask("person_add", name="another")
     assert (await office.ask("person_suspend", who="gina"))["changed"]

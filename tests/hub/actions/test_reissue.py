@@ -57,7 +57,6 @@ async def test_the_link_ends(office, change):
             await office.tunnel("rotate", name="gina", public_key=new_key())
         case "assign":
             await office.ask("person_assign", service="wg0", name="gina", who="", end_key=True)
-            await office.ask("person_add", name="gina")
             await office.ask("person_assign", service="wg0", name="gina", who="gina", end_key=True)
         case "suspend":
             await office.ask("person_suspend", who="gina")
