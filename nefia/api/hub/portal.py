@@ -509,7 +509,7 @@ class PortalShow(OnDevice[DeviceFile]):
     reads_only = True
 
     follows_key: bool = False
-    """`name` is a key that was replaced. Return the peer that has most likely got the next key."""
+    """`name` is a key that was replaced. Return the peer that has got the next key."""
 
 
 class PortalRotate(OnDevice[Handout]):

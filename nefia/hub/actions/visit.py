@@ -59,6 +59,14 @@ def active_peer(directory: PeerDirectory, name: str) -> KnownPeer | None:
     return next((each for each in named if each.state is PeerState.ACTIVE), None)
 
 
+def _only(found: Sequence[KnownPeer]) -> KnownPeer:
+    if not found:
+        raise refusal("no_such_peer")
+    if len(found) > 1:
+        raise refusal("shared_name")
+    return found[0]
+
+
 @frozen
 class Visit:
     """One request by the holder of `grant`. Its methods raise the errors of `portal.refusal`."""
@@ -132,26 +140,24 @@ class Visit:
             found = [p for p in self.own_devices() if p.public_key == wanted or p.name in names]
         else:
             found = await self.hubs.in_thread(lambda: self.directory.all_called(wanted))
-        if not found:
-            raise refusal("no_such_peer")
-        if len(found) > 1:
-            raise refusal("shared_name")
-        return found[0]
+        return _only(found)
 
     async def successor(self, old_key: str) -> KnownPeer:
         """Return the peer that had this key, for the repeat of a form that has ended the key.
 
-        No record links a key to the next. But the peer keeps its name, has a placeholder for a key
-        at first, and keeps its person unless it was handed on.
+        No record links a key to the next. But the peer keeps its name and its person, and has a
+        placeholder for a key at first. Only a handover changes the person, and its placeholder
+        shows that.
         """
         record = self.directory.records.get(old_key)
         if record is None or self.is_staff:
             raise refusal("no_such_peer")
         person = self.directory.of_record(record).identity
-        found = await self.hubs.in_thread(lambda: self.directory.all_called(record.name))
-        if not found:
-            raise refusal("no_such_peer")
-        return max(found, key=lambda it: (is_placeholder(it.public_key), it.identity == person))
+        called = await self.hubs.in_thread(lambda: self.directory.all_called(record.name))
+        own = [each for each in called if each.identity == person]
+        own_without_key = [each for each in own if is_placeholder(each.public_key)]
+        handed_on = [each for each in called if is_ended_key(each.public_key)]
+        return _only(own_without_key or own or handed_on)
 
     def lock_of(self, peer: Peer | KnownPeer) -> locks.Lock | None:
         return locks.lock_of(peer, self.directory, self.others)
