@@ -73,7 +73,8 @@ async def revoke(visit: Visit) -> Response:
     if link or await visit.is_repeat():
         answer = await visit.change(api.PortalUninvite(visit.secret, name, seen))
         if answer.revoked:
-            return visit.site.redirect("/invitations", f"The link for {name} no longer works.")
+            device = link.device if link else name
+            return visit.site.redirect("/invitations", f"The link for {device} no longer works.")
     notice = "This invitation was no longer open. If it was used, disable or remove its device."
     return visit.site.redirect("/invitations", notice, "warn")
 

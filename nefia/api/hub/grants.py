@@ -67,6 +67,9 @@ class Invitation(Struct, kw_only=True):
     """If the link gives an existing peer a new key and file, that peer's present key."""
     id: str | None = None
     """Tells it from an earlier or later link for this name. It is no secret."""
+    device: str | None = None
+    """The name of the peer that it is for. A link that `replaces` a key has another `name` if the
+    peer was renamed since, or if the link of another peer had that name."""
 
 
 class Invited(Struct):

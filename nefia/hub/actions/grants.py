@@ -444,6 +444,7 @@ class GrantActions:
             group_in_force=group or None,
             replaces=grant.replaces or None,
             id=grant.id,
+            device=device_name(grant, tunnels),
         )
 
     def instant(self, cluster_ms: int) -> str:

@@ -12,6 +12,7 @@ from nefia.api.hub.portal import PortalReissue, refusal
 from nefia.api.hub.tunnels import TunnelRotate
 from nefia.base.caller import describe_caller
 from nefia.base.errors import Conflict, NefiaError
+from nefia.base.text import MAX_PEER_NAME_CHARACTERS
 from nefia.config.tunnel.client_file import ClientFile, require_reachable
 from nefia.config.tunnel.peer_names import numbered
 from nefia.hub.actions.gate import Gate
@@ -26,6 +27,7 @@ from nefia.state.records import Grant, GrantKind
 from nefia.state.tunnels import rule
 from nefia.state.tunnels.grants import MAX_INVITATIONS
 
+_LINK_SUFFIX = "-new-file"
 _LOCKS = {"routed": "networks are routed to it", "shared": "another tunnel has it too"}
 
 
@@ -117,16 +119,20 @@ class Reissuing:
         return invited
 
     def _name_for_link(self, peer: KnownPeer, service: str, hashed: str) -> str:
-        """Return the peer's name, or a numbered name if the link of another device has that.
+        """Return the peer's name, or one like `laptop-new-file` if another device's link has it.
 
-        A link ends the open link of the same name, and an expired peer can have a namesake.
+        A link ends the open link of the same name, and an expired peer can have a namesake. The
+        history shows a link's name, so `laptop-2` would read as a third device.
         """
         grants = self._hubs.node.machine.tunnels.grants
         if first := grants.table.records.get(hashed):
             return first.name
         opened = grants.invitations(service, self._hubs.now())
         taken = [each.name for each in opened if each.replaces != peer.public_key]
-        return next(numbered([peer.name], taken))
+        if peer.name not in taken:
+            return peer.name
+        name = peer.name[: MAX_PEER_NAME_CHARACTERS - len(_LINK_SUFFIX)] + _LINK_SUFFIX
+        return next(numbered([name], taken))
 
     def _require_possible(self, peer: KnownPeer, service: str, link_name: str) -> None:
         """Refuse a link that the state would deny, before a lost device's key is revoked."""

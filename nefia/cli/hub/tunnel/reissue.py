@@ -46,7 +46,8 @@ def reissue(
     invited = answer.result
     show(answer, invited.url)
     link = invited.invitation
-    note(f"Until {link.expires_at}, whoever opens this link first gets a new key for {link.name}.")
+    device = link.device or link.name
+    note(f"Until {link.expires_at}, whoever opens this link first gets a new key for {device}.")
     note("Its old key is revoked." if lost else "Its old key works until then.")
     if invited.replaced:
         note("The earlier link for this device no longer works.")

@@ -85,7 +85,7 @@ def note_warnings(result: api.PeerResult) -> None:
 
 def note_obstacle_of_link(invited: Invited) -> None:
     """Say why the device will not work once this link is used, if there is a reason."""
-    name = invited.invitation.name
+    name = invited.invitation.device or invited.invitation.name
     match invited.obstacle:
         case "disabled":
             note(f"warning: {name} stays disabled. To admit it, run nefia tunnel enable {name}.")
