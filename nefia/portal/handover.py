@@ -50,9 +50,11 @@ async def _give(visit: Visit, device: Device) -> Response:
         request.end_key = bool(visit.form["end_key"])
         request.keep_key = not request.end_key
     given = await visit.change(request)
+    namesakes = await visit.namesakes([given.device.person])
+    whose = namesakes.who(given.device.person, given.device.person_name or "nobody")
     return visit.done(
         devices.url(given.device),
-        f"{given.device.label} now belongs to {given.device.person_name or 'nobody'}.",
+        f"{given.device.label} now belongs to {whose}.",
         in_effect=given.in_effect,
         warnings=gains.warnings(given.regroupings),
     )

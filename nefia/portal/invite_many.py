@@ -49,7 +49,12 @@ async def _preview_or_invite(visit: Visit, known: Groups) -> Response:
             unknown_groups=words.unknown_groups(groups, known),
         )
     made = [(guest, result) for guest, result in rows if result.url]
-    table = [(guest.full_name, guest.email, result.url) for guest, result in made]
+    # An address tells its guest apart already.
+    namesakes = await visit.namesakes(result.person for guest, result in made if not guest.email)
+    table = [
+        (namesakes.who(result.person, guest.full_name), guest.email, result.url)
+        for guest, result in made
+    ]
     return await visit.page(
         "invited_many",
         links=[_link(guest, result) for guest, result in made],

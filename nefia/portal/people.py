@@ -33,7 +33,7 @@ async def add(visit: Visit) -> Response:
             asked = api.PortalAddPerson(visit.secret, _name(visit), bool(visit.form["namesake"]))
             added = await visit.change(asked)
             done = "exists already, so nobody was added" if added.existed else "was added"
-            return _done(visit, added, done)
+            return await _done(visit, added, done)
     return await visit.page("add_person", wrong=wrong)
 
 
@@ -90,7 +90,7 @@ async def _save(visit: Visit) -> Response:
         preview = await visit.site.ask(replace(request, dry_run=True))
         if question := await gains.question(visit, preview.regroupings, back=_url(preview.person)):
             return question
-    return _done(visit, await visit.change(request), "was saved")
+    return await _done(visit, await visit.change(request), "was saved")
 
 
 async def suspend(visit: Visit) -> Response:
@@ -99,7 +99,7 @@ async def suspend(visit: Visit) -> Response:
         return await _question(visit, "suspend_person", await _detail(visit))
     person = (await _detail(visit)).person
     detail = await visit.change(api.PortalSuspendPerson(person.id, secret=visit.secret))
-    return _shut_out(visit, detail, "is suspended")
+    return await _shut_out(visit, detail, "is suspended")
 
 
 async def resume(visit: Visit) -> Response:
@@ -108,7 +108,7 @@ async def resume(visit: Visit) -> Response:
     detail = await visit.change(api.PortalResumePerson(_who(visit), secret=visit.secret))
     if detail.person.state in SUSPENDED:
         return visit.site.redirect(_url(detail.person), words.UNDONE, "bad")
-    return _done(visit, detail, "is no longer suspended")
+    return await _done(visit, detail, "is no longer suspended")
 
 
 async def remove(visit: Visit) -> Response:
@@ -119,7 +119,7 @@ async def remove(visit: Visit) -> Response:
         )
     await visit.require_as_seen(_url(detail.person), **_standing(detail))
     detail = await visit.change(api.PortalRemovePerson(_who(visit), secret=visit.secret))
-    return _shut_out(visit, detail, "is suspended, and has no devices left")
+    return await _shut_out(visit, detail, "is suspended, and has no devices left")
 
 
 async def rename(visit: Visit) -> Response:
@@ -132,7 +132,7 @@ async def rename(visit: Visit) -> Response:
             asked = api.PortalRenamePerson(
                 _who(visit), _name(visit), is_namesake, keep_key, secret=visit.secret
             )
-            return _done(visit, await visit.change(asked), "was renamed")
+            return await _done(visit, await visit.change(asked), "was renamed")
     return await visit.page(
         "rename_person", person=person, form=visit.editor(name=person.name), wrong=wrong
     )
@@ -147,8 +147,9 @@ async def delete(visit: Visit) -> Response:
             except NotFound:
                 if not await visit.is_repeat():  # A repeat does not find whom it has deleted.
                     raise
+            namesakes = await visit.namesakes([_who(visit)])  # The deletion may forget them.
             detail = await visit.change(api.PortalDeletePerson(_who(visit), secret=visit.secret))
-            notice = f"{detail.person.name} was deleted."
+            notice = f"{namesakes.who(detail.person.id, detail.person.name)} was deleted."
             ended = words.ended(detail.ended_invitations)
             return visit.done("/people", notice, in_effect=True, warnings=ended)
     detail = await _detail(visit)
@@ -186,21 +187,22 @@ def _url(person: api.Person) -> str:
     return f"/person?{urlencode({'id': person.id})}"
 
 
-def _shut_out(visit: Visit, leaver: api.PersonDetail, done: str) -> Response:
+async def _shut_out(visit: Visit, leaver: api.PersonDetail, done: str) -> Response:
     """Report no success while a device that may be the leaver's works. Their page lists those."""
     if leaver.person.state not in SUSPENDED:
         return visit.site.redirect(_url(leaver.person), words.UNDONE, "bad")
     if not (leaver.left_open or leaver.is_left_open_elsewhere):
-        return _done(visit, leaver, done)
-    notice = f"{leaver.person.name} is suspended, but may still have a device, as is said below."
+        return await _done(visit, leaver, done)
+    who = await visit.who(leaver.person)
+    notice = f"{who} is suspended, but may still have a device, as is said below."
     ended = words.ended(leaver.ended_invitations)
     return visit.done(
         _url(leaver.person), notice, in_effect=leaver.in_effect, warnings=ended, is_whole=False
     )
 
 
-def _done(visit: Visit, detail: api.PersonDetail, done: str) -> Response:
-    notice = f"{detail.person.name} {done}."
+async def _done(visit: Visit, detail: api.PersonDetail, done: str) -> Response:
+    notice = f"{await visit.who(detail.person)} {done}."
     if detail.regrouped:
         notice += f" This has changed the group of these devices: {listed(detail.regrouped)}."
     ended = words.ended(detail.ended_invitations)

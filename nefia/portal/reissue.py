@@ -110,7 +110,11 @@ async def _reissue_all(visit: Visit) -> Response:
     pairs = (each.partition(":") for each in visit.form["devices"].split()[:MAX_AT_ONCE])
     names = {key: name for key, _, name in pairs}
     links, refused = await _make_links(visit, names, await _linked_keys(visit))
-    rows = [(made.invitation.name, _whose(made), made.url) for made in links]
+    namesakes = await visit.namesakes(made.invitation.person for made in links)
+    rows = [
+        (_device(made), namesakes.who(made.invitation.person, _whose(made)), made.url)
+        for made in links
+    ]
     return await visit.page(
         "invited_many",
         unknown_groups="",
@@ -150,10 +154,14 @@ async def _make_links(
 
 
 def _link(made: Invited) -> grants.Link:
-    device = made.invitation.name
+    device = _device(made)
     person = _whose(made) or device
     shown_device = "" if person == device else device
     return grants.Link(person, made.invitation.person, shown_device, made.url, made.replaced)
+
+
+def _device(made: Invited) -> str:
+    return made.invitation.device or made.invitation.name
 
 
 def _whose(made: Invited) -> str:

@@ -73,7 +73,7 @@ class Form(dict[str, str]):
 
 @frozen
 class Namesakes:
-    """Tells a template what sets a person apart from others of that name."""
+    """Tells a page, a notice or a file what sets a person apart from others of that name."""
 
     marks: Mapping[str, str] = field(factory=dict)
     """The address or the id of each person who has a namesake, by id."""
@@ -83,6 +83,11 @@ class Namesakes:
     def mark_of(self, person_id: str) -> str:
         self.asked.add(person_id)
         return self.marks.get(person_id, "")
+
+    def who(self, person_id: str | None, name: str) -> str:
+        """Return a person's name, with their address or id if somebody else has that name too."""
+        mark = self.mark_of(person_id) if person_id else ""
+        return f"{name} ({mark})" if mark else name
 
 
 def is_secret(text: str) -> bool:

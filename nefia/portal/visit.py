@@ -152,14 +152,23 @@ class Visit:
         """
         shown = Namesakes()
         response = render(namesakes=shown)
-        if not (shown.asked and self.me.is_admin):
-            return response
-        people = tuple(sorted(shown.asked)[: api.MAX_SHOWN_PEOPLE])
+        namesakes = await self.namesakes(shown.asked)
+        return render(namesakes=namesakes) if namesakes.marks else response
+
+    async def namesakes(self, ids: Iterable[str | None]) -> Namesakes:
+        """Ask which of these people have a namesake. Staff see only themselves."""
+        people = tuple(sorted({*filter(None, ids)})[: api.MAX_SHOWN_PEOPLE])
+        if not (people and self.me.is_admin):
+            return Namesakes()
         try:
             marks = (await self.site.ask(api.PortalNamesakes(self.secret, people))).marks
-        except NefiaError:  # The page may have a link that is shown only once.
+        except NefiaError:  # A change may be made already, and its link is shown only once.
             marks = {each: each for each in people}
-        return render(namesakes=Namesakes(marks)) if marks else response
+        return Namesakes(marks)
+
+    async def who(self, person: Person) -> str:
+        """Return a person's name for a notice, as the pages show it."""
+        return (await self.namesakes([person.id])).who(person.id, person.name)
 
     def pages(self, cursor: str | None) -> dict[str, str]:
         """Return the addresses of a list's first and next page, or "" where there is none."""
@@ -170,7 +179,11 @@ class Visit:
         }
 
     async def person(self, person_id: str) -> PersonDetail:
-        """Return the person with this id. Staff could take a deleted guest's id as their name."""
+        """Return the person with this id, and never somebody who only has it as their name.
+
+        The daemon looks for a name if nobody has the id. Staff choose their own names, and could
+        take the id of a deleted guest whose page is still open.
+        """
         detail = await self.site.ask(PortalPerson(person_id, secret=self.secret))
         if detail.person.id != person_id:
             raise api.refusal("no_such_person")

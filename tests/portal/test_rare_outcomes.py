@@ -25,15 +25,15 @@ def test_a_persons_name_is_ordinary_text(name):
 
 
 @pytest.mark.parametrize("in_effect", [True, False])
-def test_a_suspension_that_leaves_a_device_says_whether_the_rest_is_in_effect(
+async def test_a_suspension_that_leaves_a_device_says_whether_the_rest_is_in_effect(
     monkeypatch, in_effect
 ):
     monkeypatch.setattr(people, "_url", Mock())
-    visit = Mock()
+    visit = Mock(who=AsyncMock(return_value="Anna"))
     visit.done = partial(Visit.done, visit)
     leaver = Mock(left_open=["laptop"], ended_invitations=(), in_effect=in_effect)
     leaver.person.state = "suspended"
-    people._shut_out(visit, leaver, "Done.")
+    await people._shut_out(visit, leaver, "Done.")
     _, notice, mood = visit.site.redirect.call_args.args
     assert mood == "bad"
     assert (words.NOT_IN_EFFECT in notice) != in_effect
