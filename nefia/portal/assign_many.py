@@ -1,4 +1,6 @@
-"""The pages that give a list of devices to people: the list, and its preview."""
+"""The pages that give a list of devices to people: the list, its names, and its preview."""
+
+from collections.abc import Sequence
 
 from msgspec.structs import replace
 from starlette.responses import Response
@@ -9,6 +11,9 @@ from nefia.config.tunnel import assignment_list
 from nefia.portal import gains, words
 from nefia.portal.site import Form
 from nefia.portal.visit import Visit
+
+NEW_PERSON = "+"
+"""The answer that a name is none of the known people's. Any other answer is an id."""
 
 
 async def assign_many(visit: Visit) -> Response:
@@ -27,9 +32,21 @@ async def _take(visit: Visit, *, assigns: bool) -> Response:
         listed, ignored = assignment_list.read(visit.form["list"])
     except InvalidArgument as error:
         raise words.Invalid("list", error.message) from None
+    fields = _fields_by_name(listed)
+    answers = {field: visit.form[field] for field in fields.values() if visit.form[field]}
+    listed = tuple(_as_answered(each, visit.form[fields[each.person]]) for each in listed)
     # The first dry run finds the machines, and the second has the options for them.
     ending = tuple(replace(each, end_key=True) for each in listed)
     first = await visit.site.ask(api.PortalAssignMany(visit.secret, ending, dry_run=True))
+    questions = {
+        asked.person: result.choices
+        for asked, result in zip(listed, first.results, strict=True)
+        if result.choices and asked.person in fields
+    }
+    if questions and not (assigns and await visit.is_repeat()):
+        return await visit.page(
+            "assign_whom", questions=questions, fields=fields, answers=answers, new=NEW_PERSON
+        )
     shown = [(it.public_key, it.person_id, it.after and it.after.group) for it in first.results]
     leavers = gains.leavers_among([each.handover for each in first.results], shown)
     has_answer = assigns and visit.form["leavers"] == leavers
@@ -57,10 +74,23 @@ async def _take(visit: Visit, *, assigns: bool) -> Response:
         "assignments",
         preview=preview,
         ignored=ignored,
+        answers=answers,
         leavers=leavers,
         in_use=in_use,
         digest=gains.digest_of(preview.regroupings),
     )
+
+
+def _fields_by_name(listed: Sequence[api.Assignment]) -> dict[str, str]:
+    """Return the form's field for each name of the list. It has the answer to who that is."""
+    names = dict.fromkeys(each.person for each in listed)
+    return {name: f"who_{number}" for number, name in enumerate(names)}
+
+
+def _as_answered(asked: api.Assignment, answer: str) -> api.Assignment:
+    if answer == NEW_PERSON:
+        return replace(asked, is_namesake=True)
+    return replace(asked, person=answer or asked.person)
 
 
 def _as_shown(asked: api.Assignment, result: api.AssignmentResult) -> api.Assignment:

@@ -6,7 +6,12 @@ from attrs import Factory, frozen
 from tests.hub.actions.authenticator import Authenticator
 from tests.hub.actions.staff import staffed
 from tests.portal.browser import Browser, Page
-from tests.portal.payroll_office import page_of, preview_of_list, question_of_move
+from tests.portal.payroll_office import (
+    page_of,
+    preview_of_assignments,
+    preview_of_list,
+    question_of_move,
+)
 from tests.portal.visits import add, in_days
 
 NO_FORMS = {
@@ -174,7 +179,7 @@ async def add_a_person(web, admin):
 async def assign_a_list(web, admin):
     await web.office.ask("person_suspend", who="Ann")
     await web.office.ask("person_set", who="Ivy", group="finance")
-    page = await ask(admin, "/people/assign", "Preview", list="pc,Ivy\ntablet,Zoe")
+    page = await preview_of_assignments(admin, "pc,Ivy\ntablet,Zoe")
     says = "2 devices is assigned. This has opened payroll. Send a new file for 1 device"
     return Form(
         page, "Assign devices", says, ["pc of", "Zoe", "tablet of", "payroll"], {"in_use": "keep"}

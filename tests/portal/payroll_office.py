@@ -72,5 +72,17 @@ async def preview_of_list(admin, text, **typed):
     return await admin.press(await admin.open("/invitations/many"), "Preview", list=text, **typed)
 
 
+async def preview_of_assignments(admin, text):
+    """Return the preview of Assign devices. Each known name means the first person on offer."""
+    page = await admin.press(await admin.open("/people/assign"), "Preview", list=text)
+    if page.one("h1").text != "Who is meant?":
+        return page
+    answers = {}
+    for select in page.all("select"):
+        _, first, *_ = (each for each in page.all("option") if each.within is select)
+        answers[select.attrs["name"]] = first.attrs["value"]
+    return await admin.press(page, "Preview", **answers)
+
+
 def links_in(page):
     return [each.text for each in page.all("code", **{"class": "link"})]

@@ -13,6 +13,7 @@ from tests.portal.payroll_office import (
     links_in,
     names,
     person,
+    preview_of_assignments,
     preview_of_list,
     question_of_move,
 )
@@ -47,8 +48,7 @@ async def moving(web, admin):
 async def assigning(web, admin):
     await web.office.ask("person_set", who="Ivy", group="finance")
     await web.office.ask("person_assign", service="wg0", name="tablet", who="Ann", keep_key=True)
-    form = await admin.open("/people/assign")
-    page = await admin.press(form, "Preview", list="tablet,Zoe\npc,Ivy\nmac,Ivy")
+    page = await preview_of_assignments(admin, "tablet,Zoe\npc,Ivy\nmac,Ivy")
     return page, "Assign devices", "3 devices is assigned. This has opened"
 
 
@@ -150,10 +150,9 @@ async def test_the_portal_says_if_it_cannot_tell_what_a_change_opens(web, admin,
         raise ServiceFailed("wg0.conf cannot be read")
 
     monkeypatch.setattr(regrouping, "survey_of", unreadable)
-    form = await admin.open("/people/assign")
     await web.office.ask("person_set", who="Ivy", group="staff")
 
-    page = await admin.press(form, "Preview", list="pc,Ivy")
+    page = await preview_of_assignments(admin, "pc,Ivy")
 
     assert "may open addresses that nefia could not check to pc of Ivy" in page.text
     assert "wg0.conf cannot be read" in page.text

@@ -3,6 +3,7 @@
 import pytest
 
 from tests.hub.actions.payroll_policy import POLICY
+from tests.portal.payroll_office import preview_of_assignments
 from tests.portal.visits import (
     _without_nftables,  # noqa: F401
     add,
@@ -100,8 +101,7 @@ async def test_a_handover_that_is_sent_again_ends_no_later_key(web, admin):
 @pytest.mark.parametrize("answer", ["keep", "end"])
 async def test_a_list_asks_once_about_its_machines_and_keeps_no_persons_key(web, admin, answer):
     key = await add(web, "tablet", group="finance")
-    form = await admin.open("/people/assign")
-    preview = await admin.press(form, "Preview", list="laptop,Ivy\ntablet,Ben")
+    preview = await preview_of_assignments(admin, "laptop,Ivy\ntablet,Ben")
     assert preview.text.count("Loses its key") == 1
     assert "Was finance" in preview.text
 
@@ -243,7 +243,7 @@ async def test_a_handover_asks_again_if_the_device_has_changed_hands_since_the_q
 ):
     if is_list:
         button = "Assign devices"
-        question = await admin.press(await admin.open("/people/assign"), "Preview", list="pc,Ivy")
+        question = await preview_of_assignments(admin, "pc,Ivy")
     else:
         button = "Give it to Ivy"
         question = await admin.press(await admin.open("/device/assign?name=pc"), button)
@@ -302,8 +302,7 @@ async def test_a_list_of_used_devices_asks_once_what_becomes_of_their_keys(web, 
         await add(web, name)
         keys[name] = (await web.office.peer(name))["public_key"]
         await hear(web.office, keys[name], "192.0.2.7:51820", handshake=1_000)
-    form = await admin.open("/people/assign")
-    preview = await admin.press(form, "Preview", list="one,Ivy\ntwo,Ivy")
+    preview = await preview_of_assignments(admin, "one,Ivy\ntwo,Ivy")
 
     unanswered = await admin.press(preview, "Assign devices")
     assert "Nothing was assigned yet" in unanswered.text

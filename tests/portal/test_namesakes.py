@@ -3,12 +3,15 @@
 The steps come from the portal's list of routes, so a new one fails here until it has a case.
 """
 
+import re
+from functools import partial
 from urllib.parse import parse_qs, urlsplit
 
 import pytest
 from attrs import frozen
 
 from nefia.portal.app import ROUTES
+from tests.hub.actions.office import refused
 from tests.portal.payroll_office import links_in, person, preview_of_list
 from tests.portal.rows import add_device, add_guest, changed, open_row, records
 from tests.portal.visits import _without_nftables, in_days, invite, use  # noqa: F401
@@ -166,6 +169,122 @@ async def test_a_link_for_a_new_file_does_not_end_that_of_a_namesake(web):
         before = records(web)
         assert (await use(web, link)).private_key
         assert changed(before, records(web)) & links.keys() == {address}
+
+
+@pytest.mark.parametrize("is_one_person", mostly_for_release([False, True], landing=1))
+async def test_the_repeat_of_a_loss_never_takes_a_namesake_that_is_lost_too(web, is_one_person):
+    tom = await add_guest(web, "Tom")
+    other = tom if is_one_person else await add_guest(web, "Tom")
+    expired = await add_device(web, "laptop", person=other, has_expired=True)
+    live = await add_device(web, "laptop", person=tom)
+    await web.office.tunnel("reissue", name=key_of(web, expired), lost=True)
+    old_key = key_of(web, live)
+    link = (await web.office.tunnel("reissue", name=old_key, lost=True))["url"]
+    show = partial(await web.office.admin(), "show", name=old_key, follows_key=True)
+
+    if is_one_person:
+        with refused("shared_name"):
+            await show()
+        return
+    await use(web, link)
+    assert (await show())["device"]["peer"]["public_key"] == key_of(web, live)
+    await web.office.tunnel("remove", name=key_of(web, live))
+    with refused("no_such_peer"):
+        await show()
+
+
+async def test_a_link_for_a_new_file_shows_the_name_of_its_own_device(web):
+    laptops = await two_laptops(web)
+    await add_device(web, "laptop-2")
+    await web.office.tunnel("reissue", name=key_of(web, laptops.expired))
+    admin = await web.admin()
+
+    page = await open_row(admin, await admin.open("/"), laptops.live)
+    made = await take(admin, page, ["Send a new file", ("Create link", {})])
+
+    assert made.one("h1").text == "The link for laptop"
+    for shown in (await admin.open("/invitations"), await admin.open("/history")):
+        assert "link for laptop-2" not in shown.text
+        assert "laptop-2 to" not in shown.text
+    assert [row.partition("Tom")[0] for row in (await admin.open("/invitations")).rows] == [
+        "laptop",
+        "laptop",
+    ]
+
+
+@pytest.mark.parametrize(
+    "path", mostly_for_release(["/person/suspend", "/person", "/person/delete"], landing=1)
+)
+async def test_a_notice_says_which_namesake_it_is_about(web, path):
+    await add_guest(web, "Tom")
+    tom = await add_guest(web, "Tom")
+    admin = await web.admin()
+    answer = await take(admin, await admin.open(f"/person?id={tom}"), OF_PEOPLE[path])
+    assert re.search(rf"Tom \({tom}\) (is suspended|was saved|was deleted)\.", answer.text)
+
+
+@pytest.mark.release
+async def test_the_notice_of_a_handover_says_which_namesake_has_the_device(web):
+    await add_guest(web, "Tom")
+    tom = await add_guest(web, "Tom")
+    await add_device(web, "pc")
+    admin = await web.admin()
+    give = f"Give it to Tom ({tom})", {}
+    answer = await take(admin, await admin.open("/device/assign?name=pc"), [give, give])
+    assert f"pc now belongs to Tom ({tom})." in answer.text
+
+
+@pytest.mark.release
+async def test_the_files_of_links_tell_namesakes_apart(web):
+    toms = [await add_guest(web, "Tom"), await add_guest(web, "Tom")]
+    for at, tom in enumerate(toms):
+        await use(web, (await web.office.tunnel("invite", name=f"pc-{at}", person=tom))["url"])
+    await web.office.tunnel("defaults", client={"dns": ["10.1.0.53"]})
+    admin = await web.admin()
+    form = await admin.open("/invitations/outdated")
+    [button] = [each for each in form.all("button") if "link" in each.text]
+
+    new_files = await admin.press(form, button.text.strip())
+    invitations = await invite_list(admin, "Tom", namesake_0="yes")
+
+    for at, tom in enumerate(toms):
+        assert f"pc-{at},Tom ({tom})," in new_files.file
+    assert f"Tom ({(await person(web, 'Tom (3)'))['id']})," in invitations.file
+
+
+@pytest.mark.parametrize("answer", mostly_for_release(["new", "known"], landing=1))
+async def test_a_name_in_a_list_of_assignments_asks(web, answer):
+    known = await add_guest(web, "Tom", group="finance")
+    for name in ("pc", "phone"):
+        await add_device(web, name)
+        await web.office.label(name, "Tom")
+    admin = await web.admin()
+    form = await admin.open("/people/assign")
+
+    question = await admin.press(form, "Preview", list=form.one("textarea").text)
+    assert not question.named("button", "Assign devices")
+    assert not (await admin.press(question, "Preview")).named("button", "Assign devices")
+    field = question.one("select").attrs["name"]
+    preview = await admin.press(question, "Preview", **{field: known if answer == "known" else "+"})
+    for _ in range(2):  # The second is a double click.
+        assert "is assigned" in (await admin.press(preview, "Assign devices", in_use="keep")).text
+
+    counts = {subject: it["devices"] for subject, it in (await guests(web)).items()}
+    assert counts == ({"Tom": 2} if answer == "known" else {"Tom": 0, "Tom (2)": 2})
+
+
+@pytest.mark.release
+async def test_an_id_and_a_guests_whole_address_select_in_a_list_of_assignments(web):
+    tom = await add_guest(web, "Tom")
+    await add_guest(web, "ann@example.com")
+    await web.office.sign_in("eve", name="boss@example.com")
+    await add_device(web, "pc")
+    admin = await web.office.admin()
+
+    for who, asks in ((tom, False), ("ann@example.com", False), ("boss@example.com", True)):
+        rows = [{"device": "pc", "person": who, "keep_key": True}]
+        [result] = (await admin("assign_many", assignments=rows, dry_run=True))["results"]
+        assert bool(result["problem"]) == asks
 
 
 @pytest.mark.release

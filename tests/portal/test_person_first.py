@@ -7,6 +7,7 @@ import pytest
 from nefia.state.records import Identity
 from tests.hub.actions.office import restrict, split_person, states
 from tests.hub.actions.restoring import access
+from tests.portal.payroll_office import preview_of_assignments
 from tests.portal.visits import (
     _without_nftables,  # noqa: F401
     add,
@@ -167,7 +168,7 @@ async def test_a_list_is_checked_and_previewed(web):
     assert "typo: wg0 has no such peer" in wrong.text
     assert (len(wrong.all("script")), wrong.named("button", "Assign devices")) == (1, [])
     await web.office.ask("person_set", who="phone", expires="72h")
-    preview = await admin.press(form, "Preview", list="laptop,Gina Roe\nphone,Gina Roe")
+    preview = await preview_of_assignments(admin, "laptop,Gina Roe\nphone,Gina Roe")
     assert preview.text.count("No longer ends") == 1
     assert preview.rows == ["laptop", "phone"]
     await admin.press(preview, "Assign devices")

@@ -43,8 +43,9 @@ class Day:
         return self.random.choice([peer.public_key for peer, _, _ in devices] or [new_key()])
 
     def any_person(self) -> str:
-        people = [name for name, it in records(self.web).items() if isinstance(it, Person)]
-        return self.random.choice(people)
+        """Never the administrator, whose deletion would end the day."""
+        people = [it for it in records(self.web).values() if isinstance(it, Person)]
+        return self.random.choice([it.id for it in people if it.name != "desk"])
 
     async def add_device(self, *, has_expired: bool) -> None:
         name = self.random.choice(DEVICES)
@@ -191,6 +192,38 @@ class Day:
             ):
                 page = await self.click(page, buttons[0], may_change)
 
+    async def assign_a_list(self) -> None:
+        """The device goes to the person who was chosen, or else to a new person."""
+        key = self.any_key()
+        form = await self.admin.open("/people/assign")
+        text = f"{key},{self.random.choice(PEOPLE)}"
+        page = await self.admin.press(form, "Preview", list=text)
+        chosen = ""
+        if questions := page.all("select", name="who_0"):
+            _, *options = (it for it in page.all("option") if it.within is questions[0])
+            chosen = self.random.choice(options).attrs["value"]
+            page = await self.admin.press(page, "Preview", who_0=chosen)
+        if not page.named("button", "Assign devices"):
+            return
+        if self.random.random() < 0.25:
+            await self.colleague_acts()
+        before = records(self.web)
+        choice = {"in_use": "keep"} if page.all("select", name="in_use") else {}
+
+        await self.admin.press(page, "Assign devices", **choice)
+
+        after = records(self.web)
+        for name in changed(before, after):
+            self.changes += 1
+            if isinstance(before[name], Grant):
+                assert before[name].replaces == key
+            elif isinstance(before[name], Person):
+                assert name == chosen
+            else:
+                assert before[name][0].public_key == key
+                holder = after[name][1].identity.id
+                assert holder == chosen or holder not in before
+
 
 def is_link_for(record, names) -> bool:
     return isinstance(record, Grant) and record.name in names
@@ -223,6 +256,7 @@ async def test_an_action_changes_only_the_row_that_the_page_showed(web, seed):
         await day.add_device(has_expired=has_expired)
     jobs = [day.work_on_a_device] * 4 + [day.work_on_a_person] * 2
     jobs += [day.revoke_a_link, day.invite_a_new_person, day.invite_a_new_person]
+    jobs += [day.assign_a_list]
 
     for _ in range(30):
         await day.random.choice(jobs)()

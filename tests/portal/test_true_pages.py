@@ -4,7 +4,7 @@ import pytest
 
 from tests.hub.actions.office import new_key
 from tests.portal.payroll_office import *  # noqa: F403
-from tests.portal.payroll_office import page_of, person
+from tests.portal.payroll_office import page_of, person, preview_of_assignments
 
 pytestmark = pytest.mark.slow
 
@@ -55,7 +55,7 @@ async def test_a_laptop_that_is_handed_on_no_longer_names_the_leaver(web, admin,
 async def test_a_second_administrator_ends_no_key_that_the_first_has_sent(web, admin, is_list):
     if is_list:
         button = "Assign devices"
-        question = await admin.press(await admin.open("/people/assign"), "Preview", list="pc,Ivy")
+        question = await preview_of_assignments(admin, "pc,Ivy")
     else:
         button = "Give it to Ivy"
         question = await admin.press(await admin.open("/device/assign?name=pc"), button)
@@ -105,6 +105,7 @@ async def test_the_portal_asks_once_about_a_namesake_who_gets_nothing_of_the_oth
     await web.office.ask("person_delete", who="Ben")
     for name in ("Ann", "Ben"):
         asked = await admin.press(await admin.open("/people/add"), "Add person", name=name)
-        assert f"{name} was added" in (await admin.press(asked, "Add person", namesake="yes")).text
+        answer = await admin.press(asked, "Add person", namesake="yes")
         added = await person(web, f"{name} (2)")
+        assert f"{name} ({added['id']}) was added" in answer.text
         assert (added["name"], added["state"], added["group"]) == (name, "active", None)

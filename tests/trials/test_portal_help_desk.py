@@ -206,6 +206,8 @@ class HelpDesk(Desk):
         assert not self.company.phone_reaches()
         self.follow("People", "Assign devices")
         self.submit("Preview", {"Devices and people": "tablet, Gina Roe"})
+        self.page.get_by_label("Who is Gina Roe?").select_option(index=1)
+        click(self.page, "Preview")
         self.sees("Becomes disabled", "assignments")
         self.page.get_by_label("Who has had the marked devices").select_option("keep")
         click(self.page, "Assign devices")

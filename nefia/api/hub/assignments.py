@@ -12,7 +12,7 @@ from msgspec import Meta, Struct
 from nefia.api.action import Change, Params, Read, ReadResult
 from nefia.api.hub.access_answers import Regroupings
 from nefia.api.hub.grants import PersonName
-from nefia.api.hub.people import DropGroup, EndKey, KeepKey
+from nefia.api.hub.people import DropGroup, EndKey, IsNamesake, KeepKey
 from nefia.api.hub.portal import WithSecret
 from nefia.api.hub.tunnels import Handover, NameOrKey, TunnelName
 
@@ -28,6 +28,7 @@ class Assignment(Params):
     drop_group: DropGroup = False
     end_key: EndKey = False
     keep_key: KeepKey = False
+    is_namesake: IsNamesake = False
 
 
 AssignmentList: TypeAlias = Annotated[
@@ -74,6 +75,9 @@ class AssignmentResult(Struct, kw_only=True):
     """The peer's key before. It is also set with a `problem`, if there is such a peer."""
     former_person_id: str | None = None
     """The id of the peer's person before."""
+    choices: dict[str, str] = {}
+    """In the portal, the first people whom a name may mean, in words by id. The `problem` ends once
+    the assignment has an id or `is_namesake`."""
 
 
 class Assigned(Struct):
@@ -129,7 +133,8 @@ class PersonUnassigned(Read[Suggestions]):
 
 
 class PortalAssignMany(WithSecret[Assigned]):
-    """Like `person_assign_many`. For administrators. Internal."""
+    """Like `person_assign_many`, but a name alone selects no known person. For administrators.
+    Internal."""
 
     action = "portal_assign_many"
 

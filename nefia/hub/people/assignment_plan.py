@@ -10,16 +10,19 @@ Call it in a thread, since it goes through all peers and people.
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import cached_property
+from itertools import islice
 
 from attrs import define, field, frozen
 from msgspec.structs import replace
 
 from nefia.api.hub import assignments as api
+from nefia.api.hub.guests import is_whole_address
 from nefia.api.hub.people import PersonAssign
 from nefia.api.hub.tunnels import Handover
 from nefia.base.errors import Conflict, InvalidArgument, NefiaError, NotFound, Permission
-from nefia.base.text import listed
+from nefia.base.text import MAX_LISTED_KEYS, listed
 from nefia.config import ServiceConfig
 from nefia.config.tunnel.peer_names import composed
 from nefia.hub.peers.known_peer import FILE, KnownPeer
@@ -121,7 +124,10 @@ class Planner:
             row = Row(api.AssignmentResult(device=asked.device))
             try:
                 peer = self._peer(asked.device)
-                person = self._person(asked.person)
+                if choices := self._choices(asked):
+                    rows.append(_question(asked, peer, choices))
+                    continue
+                person = self._person(asked)
                 row = Row(self._result(asked, peer, person))
                 if row.result.changes:
                     require_allowed(peer)
@@ -168,26 +174,63 @@ class Planner:
     def _known(self) -> KnownPeople:
         return self.roster.known_people(but=())
 
-    def _person(self, who: str) -> Person:
+    def _choices(self, asked: api.Assignment) -> dict[str, str]:
+        """Return the people whom a row of the portal may mean, if somebody has to choose.
+
+        Only an id or a guest's whole address selects there. A name may be a stranger's too.
+        """
+        name = composed(asked.person)
+        is_decided = asked.is_namesake or name in self._added or name in self.roster.index.by_id
+        if not self.by or is_decided:
+            return {}
+        called = sorted(self.roster.called(name), key=lambda person: person.id)
+        if is_whole_address(name) and called == [self.roster.guest_for(name)]:
+            return {}
+        same, alike = self._known.match(name)
+        people = {each.id: each for each in (*called, same, *alike) if each}
+        first = islice(people.values(), MAX_LISTED_KEYS)
+        return {each.id: self._described(each) for each in first}
+
+    def _described(self, person: Person) -> str:
+        """People with a company account choose their own names, so the reader has to know."""
+        described = namesakes.described(person, self.roster.now)
+        return described if person.identity.is_local else f"{described}, a company account"
+
+    def _person(self, asked: api.Assignment) -> Person:
         """A name that nobody has adds a guest."""
-        try:
-            return self.roster.find(who)
-        except NotFound:
-            name = composed(who)
+        name = composed(asked.person)
         if name in self._added:
             return self._added[name]
+        if not asked.is_namesake:
+            with suppress(NotFound):
+                return self.roster.find(asked.person)
         validation.check_person(name)
+        if not asked.is_namesake:
+            self._require_unknown(name)
+        added = {each.identity for each in self._added.values()}
+        guest = self.roster.new_guest(name, beside=added)
+        self._added[name] = guest
+        self._added[guest.id] = guest  # A refusal of a later row advises to give the id.
+        self._known.add(guest)
+        return guest
+
+    def _require_unknown(self, name: str) -> None:
         same, alike = self._known.match(name)
         if same:
             raise namesakes.is_known(name, same, self.roster.now, "use one spelling")
         if alike:
             hint = "give the id of that person, or first add a namesake as a person"
             raise namesakes.is_in_doubt(name, alike, self.roster.now, hint)
-        guest = self.roster.new_guest(name)
-        self._added[name] = guest
-        self._added[guest.id] = guest  # A refusal of a later row advises to give the id.
-        self._known.add(guest)
-        return guest
+
+
+def _question(asked: api.Assignment, peer: KnownPeer, choices: dict[str, str]) -> Row:
+    result = api.AssignmentResult(
+        device=peer.name,
+        problem=f"a name alone does not tell who {asked.person} is",
+        public_key=peer.public_key,
+        choices=choices,
+    )
+    return Row(result)
 
 
 def _ends_key(asked: PersonAssign | api.Assignment, peer: KnownPeer) -> bool:
