@@ -3,7 +3,7 @@
 import pytest
 
 from nefia.api.hub.people import LOST
-from nefia.base.feature_levels import SAFE_DEFAULTS_LEVEL
+from nefia.base.feature_levels import NEWEST_LEVEL, SAFE_DEFAULTS_LEVEL
 from nefia.hub.link.hook_overrides import HookOverrides
 from nefia.hub.peers.admission import admit
 from nefia.state.commands import AddTunnelPeerV4, RecordClaimMapping
@@ -154,7 +154,7 @@ async def test_the_upgrade_changes_no_device_and_ends_the_invitations_that_would
         before = access(office), dict(office.tunnels.profiles.table.records)
 
     await cluster.restart("n1")
-    await cluster.until(lambda: cluster.up["n1"].node.replica.feature_level > SAFE_DEFAULTS_LEVEL)
+    await cluster.until(lambda: cluster.up["n1"].node.replica.feature_level == NEWEST_LEVEL)
     invitations = (await office.tunnel("invitations"))["invitations"]
 
     assert (access(office), dict(office.tunnels.profiles.table.records)) == before
