@@ -450,7 +450,7 @@ def _execute(
         os.execve(programs[-1], spawn.argv, environment)
     except (OSError, ValueError) as error:
         os.write(execed, b"!")
-        os.write(2, f"cannot run {spawn.argv[0]}: {error}".encode(errors="replace"))
+        os.write(2, f"cannot run {spawn.argv[0]}: {error}\n".encode(errors="replace"))
     finally:
         os._exit(EXIT_NOT_RUN)
 

@@ -48,8 +48,8 @@ _OTHER_SIGNS = {
     r"Operation not permitted": (
         "limits what root may do (CapabilityBoundingSet=, SystemCallFilter= or DevicePolicy=)"
     ),
-    r"^(?=.*(?<![\w/])(/var)?/tmp/).*([Nn]o such file|not found)": (
-        "has its own /tmp and /var/tmp (PrivateTmp=no shares them)"
+    r"^(?=.*(?<![\w/])/tmp/).*([Nn]o such file|not found)": (
+        "has its own /tmp (PrivateTmp=no shares the machine's)"
     ),
 }
 """Each pattern matches an error text of libc, and maps to what systemd.exec(5) does to cause it."""

@@ -28,8 +28,9 @@ class DataElsewhere(DataFault, tag="data_elsewhere"):
     headline = "service {service} is down without {holder}"
     says = "service {service} waits for {holder}, which has its data"
     step = (
-        "bring {holder} back, or resume it if it is drained. If it is up but has failed lately, it "
-        "first has to prove itself, unless you run `nefia cluster transfer-leader --to {holder}`. "
+        "bring {holder} back, resume it if it is drained, or wait if it has just returned. A node "
+        "that has failed lately first has to prove itself, unless you run "
+        "`nefia cluster transfer-leader --to {holder}`. "
         "Only if its data is lost for good, restore your backup of the data on another server, and "
         "run `nefia data accept --accept-loss` there. For a dump, follow "
         "docs/guides/restore-dump.md instead"

@@ -118,7 +118,7 @@ def changes_of(
             if was and was.kind != kind:
                 raise InvalidConfiguration(
                     f"{path} is a {was.kind} here, and a {kind} at its source",
-                    hint="move it away",
+                    hint=f"give it a {was.kind} as its source, or else move it away",
                 )
     if deletable is not None:
         unnamed = [path for path in old.keys() - new.keys() - doomed if old[path].kind == "file"]

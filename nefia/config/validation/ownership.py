@@ -22,7 +22,10 @@ def check_ownership(config: Config) -> Iterator[Finding]:
             if key.endswith(".PATH"):
                 why += ", or give the service a user"
             elif not path.is_absolute() and key.endswith(".run"):
-                why += ", or give the service a directory and use no cd"
+                why = (
+                    f"{path} is relative, so nefia cannot check who owns it; write an absolute "
+                    "path, or give the service a directory and use no cd"
+                )
             yield Finding((key,), f"{why}: anyone who can change it can run commands as root")
     for place in os.get_exec_path() if config.services else ():
         if why := why_not_root_only(Path(place)):

@@ -61,4 +61,6 @@ def test_a_smoke_test_bytecode_and_a_console(image, timeouts):
             shlex.join(["script", "--quiet", "--return", "-c", console, "/dev/null"])
         )
         assert "compiled 0 as 65534 on True" in said
+        machine.type("nefia service exec shop -- touch /tmp/private /var/tmp/lasting")
+        machine.type("test ! -e /tmp/private && test -e /var/tmp/lasting")
         assert machine.type("echo piped | nefia service exec shop -- cat").strip() == "piped"
