@@ -130,17 +130,16 @@ async def test_the_cure_of_one_service_lets_the_others_of_a_failed_version_pass(
 
 @pytest.mark.release
 async def test_the_cure_of_a_stopped_service_is_not_judged_by_its_old_failures():
+    """The service has never run with its old files, so the push does not reset its count."""
     async with deployments(web=STAYS) as site:
         leader, standby, _ = site.members
-        site.broken.add("web")
-        site.guards[leader.id].services[-1].fail()
-        await trio.sleep(10)
+        assert (await site.deploy(standby, "exits 2", "--no-revert")).exit_code == 1
         await leader.ask("service_stop", name="web")
-        site.broken.clear()
-        assert (await site.deploy(standby, "slow 2")).exit_code == 0
+        assert (await site.deploy(standby, "slow 3")).exit_code == 0
         await leader.ask("service_start", name="web")
-        assert (await site.config(standby, "push", "--yes")).exit_code == 0
-        assert site.serving()["web"] == "slow 2"
+        await trio.sleep(25)
+        assert (await site.results(standby))[3] == "good"
+        assert site.serving()["web"] == "slow 3"
 
 
 # Which time counts.

@@ -165,9 +165,11 @@ class _Dying:
         # Later processes do not count, since on a busy machine some process is always exiting.
         left = self._sleeps.keys() & _killed_or_exiting()
         sleeps = {each: procfs.sleeps_of(each[0]) for each in left}
-        if sleeps != self._sleeps or None in sleeps.values():
-            self._woken_at = time.monotonic()
+        has_any_woken = sleeps != self._sleeps or None in sleeps.values()
         self._sleeps = sleeps
+        if left and has_any_woken:
+            self._woken_at = time.monotonic()
+            return False
         return not left or time.monotonic() > self._woken_at + ASLEEP_SECONDS
 
 
