@@ -4,8 +4,10 @@ A *worker* is a service whose planned stop waits for its jobs (`ServiceBase.is_w
 that is `nefia queue work` is one without saying so.
 """
 
+import sys
 from collections.abc import Iterator, Sequence
 from itertools import pairwise, takewhile
+from os.path import basename
 from typing import Protocol
 
 from attrs import evolve, fields
@@ -13,8 +15,10 @@ from attrs import evolve, fields
 from nefia.base.text import format_duration
 from nefia.config.schema.keys import settings_of
 from nefia.config.schema.service_base import LONGEST_SECONDS, ServiceBase
-from nefia.config.schema.services import CommandConfig, ServiceConfig
+from nefia.config.schema.services import ISOLATED_NEFIA, CommandConfig, ServiceConfig
 
+NEFIA = (sys.executable, *ISOLATED_NEFIA)
+"""The service's PYTHONPATH and its directory are meant for the job, and not for nefia."""
 RETURN_SECONDS = 1.0
 """What a stopping worker needs to stop its last commands, and to report on their tasks."""
 LONG_STOP_SECONDS = 30.0
@@ -134,6 +138,20 @@ def _options(service: ServiceBase) -> list[str]:
         return []
     own_words = takewhile(lambda word: word != "--", service.run)
     return [part for word in own_words for part in word.split("=", 1)]
+
+
+def isolated(config: ServiceConfig) -> ServiceConfig:
+    """Return the service so that its PYTHONPATH reaches the tasks' command, but not the worker.
+
+    The launcher that pip writes obeys that variable before any code of nefia runs: it would import
+    a `sitecustomize` from there, or a vendored nefia. So the daemon's own Python takes its place.
+    A Python that the service names itself stays, since it may find nefia only through that path.
+    """
+    if not (isinstance(config, CommandConfig) and config.is_queue_worker):
+        return config
+    if basename(config.run[0]) == "nefia" and "PYTHONPATH" in dict(config.env):
+        return evolve(config, run=(*NEFIA, *config.run[1:]))
+    return config
 
 
 def launcher_of_worker(service: object) -> str | None:

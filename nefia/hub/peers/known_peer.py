@@ -19,7 +19,7 @@ from nefia.config.tunnel.client_file import Settings
 from nefia.config.tunnel.peer_names import composed
 from nefia.config.tunnel.wg_quick import WireguardPeer
 from nefia.hub.peers.lost_keys import is_lost_key
-from nefia.hub.people.namesakes import is_guest_added_as
+from nefia.hub.peers.person_names import is_guest_added_as
 from nefia.hub.search import Search
 from nefia.state.records import ClientSettings, Identity, PeerProfile, PeerState, TunnelPeer
 from nefia.state.tunnels.rule import PersonRecords, Terms

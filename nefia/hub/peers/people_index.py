@@ -15,7 +15,7 @@ from typing import TypeAlias
 from attrs import frozen
 from msgspec.structs import replace
 
-from nefia.hub.people.namesakes import names_of
+from nefia.hub.peers.person_names import names_of
 from nefia.hub.search import folded
 from nefia.state.records import Grant, GrantKind, Identity, PeerProfile, Person, TunnelPeer
 from nefia.state.tunnels import rule

@@ -14,11 +14,12 @@ from collections.abc import Collection, Hashable, Iterable, Iterator
 from functools import lru_cache
 from typing import NamedTuple
 
-from nefia.api.hub.subjects import ADDRESS, as_typed, is_address
+from nefia.api.hub.subjects import ADDRESS, is_address
 from nefia.base.errors import Conflict
 from nefia.base.text import listed
 from nefia.config.tunnel.peer_names import as_name, composed
-from nefia.state.records import Identity, Person
+from nefia.hub.peers.person_names import is_guest_added_as, names_of, typed_subject
+from nefia.state.records import Person
 from nefia.state.tunnels import rule
 
 _APOSTROPHES = re.compile("['\N{RIGHT SINGLE QUOTATION MARK}]")
@@ -105,20 +106,6 @@ class KnownPeople:
         if person.former_names:
             return {subject, _spelling(person.name)}
         return {subject}
-
-
-def typed_subject(who: Identity) -> str:
-    """Return a person's subject as people type it. See `api.hub.subjects`."""
-    return as_typed(who.subject) if who.is_local else who.subject
-
-
-def is_guest_added_as(who: Identity | None, text: str) -> bool:
-    return who is not None and who.is_local and text in (who.subject, as_typed(who.subject))
-
-
-def names_of(person: Person) -> set[str]:
-    """Return each name that the person has or had, and their subject as stored and as typed."""
-    return {*person.all_names, typed_subject(person.identity)}
 
 
 @lru_cache(maxsize=1024)

@@ -14,9 +14,10 @@ from attrs import evolve
 from nefia.base.bell import BELL_NAME, after_ring
 from nefia.base.text import format_duration
 from nefia.config import ServiceConfig
+from nefia.config.queue_worker import NEFIA
 from nefia.config.schema.services import CommandConfig
 from nefia.guard.ipc import Start
-from nefia.services.guarded.worker_service import NEFIA, WorkerCommand
+from nefia.services.guarded.worker_service import WorkerCommand
 from nefia.services.interface import Tenure
 
 

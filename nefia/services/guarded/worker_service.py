@@ -3,36 +3,16 @@
 A worker may also exit with 0 in order to be started afresh (`interface.BatchEnded`).
 """
 
-import sys
 from contextlib import suppress
-from os.path import basename
-
-from attrs import evolve
 
 from nefia.base.errors import ServiceFailed
 from nefia.config import ServiceConfig
-from nefia.config.schema.services import ISOLATED_NEFIA, CommandConfig
+from nefia.config.queue_worker import isolated
 from nefia.guard.commands import IN_BACKGROUND
 from nefia.guard.ipc import Interrupt, Start
 from nefia.services import systemd_units, worker_units
 from nefia.services.guarded.external_service import CommandService, UnitService
 from nefia.services.interface import BATCH_SECONDS, BatchEnded, Tenure
-
-NEFIA = (sys.executable, *ISOLATED_NEFIA)
-"""The service's PYTHONPATH and its directory are meant for the job, and not for nefia."""
-
-
-def _isolated(config: CommandConfig) -> CommandConfig:
-    """Return the service so that its PYTHONPATH reaches the tasks' command, but not the worker.
-
-    The launcher that pip writes obeys that variable before any code of nefia runs: it would import
-    a `sitecustomize` from there, or a vendored nefia. So the daemon's own Python takes its place.
-    A Python that the service names itself stays, since it may find nefia only through that path.
-    """
-    is_launched = config.is_queue_worker and basename(config.run[0]) == "nefia"
-    if is_launched and "PYTHONPATH" in dict(config.env):
-        return evolve(config, run=(*NEFIA, *config.run[1:]))
-    return config
 
 
 class WorkerCommand(CommandService):
@@ -40,8 +20,7 @@ class WorkerCommand(CommandService):
     _ended_at = 0.0
 
     async def _start_message(self, tenure: Tenure, config: ServiceConfig) -> Start:
-        assert isinstance(config, CommandConfig)
-        return await super()._start_message(tenure, _isolated(config))
+        return await super()._start_message(tenure, isolated(config))
 
     async def _start(self, start: Start) -> str:
         self._started_at = self._guard.now()
