@@ -33,6 +33,7 @@ def test_every_action_and_parameter_is_described(name):
     assert [each.name for each in fields_of(declared) if not field_doc(declared, each)] == []
 
 
+@pytest.mark.release
 def test_the_reference_is_current():
     stale = [path.name for path, text in admin_api.pages().items() if path.read_text() != text]
     assert stale == [], "run python -m tools.admin_api"

@@ -10,6 +10,7 @@ from tests import ROOT
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.release
 def test_the_build_id_follows_the_source_and_not_its_place(tmp_path):
     def copys_id():
         ask = "from nefia.base.build import build_id; print(build_id(), end='')"

@@ -55,6 +55,7 @@ def loaded():
     return trio.run(load)
 
 
+@pytest.mark.release
 def test_a_lost_node_is_restored(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     then_ns = time.time_ns() - 3 * DAY_MS * 1_000_000
     with monkeypatch.context() as patch:
@@ -166,6 +167,7 @@ def test_the_archive_has_a_snapshot_for_other_tools(machine: Machine, tmp_path: 
     assert shown["cluster_id"] == "old-cluster"
 
 
+@pytest.mark.release
 def test_the_operator_confirms(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     machine.lose()
     machine.refuses(machine.restore, "needs confirmation", "Add --yes")
@@ -198,6 +200,7 @@ def test_an_old_node_whose_name_does_not_resolve_may_still_run(
     assert "node-1 may still run" not in restored.stderr
 
 
+@pytest.mark.release
 def test_nothing_is_overwritten(machine: Machine) -> None:
     machine.back_up()
     before = machine.files()
@@ -212,6 +215,7 @@ def test_nothing_is_overwritten(machine: Machine) -> None:
         machine.refuses(lambda: machine.restore("--yes"), "the daemon is running")
 
 
+@pytest.mark.release
 def test_a_failure_at_the_end_is_undone(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     async def full(*_: object) -> None:
         raise DiskFailed("No room left", full=True, changed=False)
@@ -278,6 +282,7 @@ def test_the_digest_is_shown_before_the_question(machine: Machine) -> None:
     assert digest in machine.restore().stdout
 
 
+@pytest.mark.release
 def test_a_backup_that_another_has_made_is_refused_by_its_digest(machine: Machine) -> None:
     machine.back_up()
     earlier = hashlib.sha256(machine.file.read_bytes()).hexdigest()
@@ -293,6 +298,7 @@ def test_a_backup_that_another_has_made_is_refused_by_its_digest(machine: Machin
     assert (restored.exit_code, "--sha256" in restored.stderr) == (0, False)
 
 
+@pytest.mark.release
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 def test_a_file_keeps_its_group(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     shutil.chown(machine.etc / "bin/app.sh", group="daemon")
@@ -312,6 +318,7 @@ def test_a_file_stays_as_private_as_its_directory(machine: Machine) -> None:
     assert (machine.etc / "bin/app.sh").stat().st_mode & 0o777 == 0o700
 
 
+@pytest.mark.release
 def test_at_another_address(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     machine.lose()
     monkeypatch.setattr("nefia.cli.restore._is_local", lambda host: host == "127.0.0.2")
@@ -321,6 +328,7 @@ def test_at_another_address(machine: Machine, monkeypatch: pytest.MonkeyPatch) -
     assert loaded()[1].configuration.get("node-1").address == "127.0.0.2:9701"
 
 
+@pytest.mark.release
 def test_a_member_without_the_private_keys_gives_new_ones(machine: Machine) -> None:
     (machine.etc / CA_KEY).unlink()
     (machine.etc / OPERATOR_KEY).unlink()
@@ -343,6 +351,7 @@ def test_a_backup_during_a_rotation_trusts_one_ca(machine: Machine) -> None:
     assert (machine.etc / CA).read_bytes() == own
 
 
+@pytest.mark.release
 def test_certificates_of_another_ca_are_kept(machine: Machine, tmp_path: Path) -> None:
     other = tmp_path / "other"
     assert run("cert", "ca", "--directory", str(other), "--name", "Example Ltd").exit_code == 0

@@ -70,6 +70,7 @@ def unpacked(machine: Machine, name: str) -> bytes:
         return tar.extractfile(name).read()
 
 
+@pytest.mark.release
 @as_root
 def test_files_come_back_with_owners_and_modes(machine: Machine, site: Path) -> None:
     shutil.chown(site / "private/site.pem", "daemon", "daemon")
@@ -111,6 +112,7 @@ def test_an_unknown_owner_changes_nothing(
     machine.refuses(lambda: machine.restore("--yes"), "daemon")
 
 
+@pytest.mark.release
 @as_root
 def test_invalid_files_are_restored_with_a_warning(machine: Machine, site: Path) -> None:
     (site / "site.cfg").write_text("half an edit\n")
@@ -206,6 +208,7 @@ def test_a_mismatched_key_counts_as_missing(
     assert require_key(machine.etc).public_key() == require_pin(machine.etc)
 
 
+@pytest.mark.release
 def test_the_old_key_beside_a_ca_made_by_hand_is_dropped(machine: Machine, tmp_path: Path) -> None:
     other = ("--directory", str(tmp_path / "other"))
     assert run("cert", "ca", *other).exit_code == 0
@@ -259,6 +262,7 @@ def test_half_a_push_replaces_no_backup(machine: Machine, monkeypatch: pytest.Mo
     assert "may hold newer data" in refused.stderr
 
 
+@pytest.mark.release
 def test_what_a_directory_protected_stays_closed_in_an_open_one(machine: Machine, site) -> None:
     site.chmod(0o755)
     machine.root.chmod(0o700)

@@ -105,7 +105,7 @@ def add_service(machine, service):  # noqa: F811 - a fixture
         file.write(f"  - {json.dumps(service)}\n")
 
 
-@pytest.mark.landing(first=1)
+@pytest.mark.release
 @pytest.mark.parametrize("record", [None, {"clock": ["*"]}])
 def test_a_restore_of_an_older_command_names_its_key(machine, monkeypatch, record):  # noqa: F811
     """The backup is that of 0.9.0, which has no record, or that of 0.10.0."""
@@ -123,6 +123,7 @@ def test_a_restore_of_an_older_command_names_its_key(machine, monkeypatch, recor
     assert run("config", "check").exit_code == 2
 
 
+@pytest.mark.release
 def test_a_restored_cluster_of_this_release_is_no_older_one(machine):  # noqa: F811
     machine.lose()
     assert machine.restore("--yes").exit_code == 0

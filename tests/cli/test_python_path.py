@@ -6,6 +6,7 @@ import sys
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
+import pytest
 import trio
 
 from nefia.config.schema.services import CommandConfig
@@ -41,11 +42,13 @@ def output_of(argv, directory):
     return lines
 
 
+@pytest.mark.release
 def test_a_vendored_library_reaches_the_command_of_a_worker_and_not_the_worker(tmp_path):
     lines = output_of(worker_in(tmp_path), tmp_path)
     assert lines == ["vendored\n", "Task 12, attempt 1: exit code 0\n"]
 
 
+@pytest.mark.release
 def test_the_worker_of_a_service_loads_no_sitecustomize_and_no_other_nefia(tmp_path):
     (tmp_path / "nefia.py").write_text("raise SystemExit('a vendored nefia')")
     (tmp_path / "sitecustomize.py").write_text("print('customized', end=', ', flush=True)")

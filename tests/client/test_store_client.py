@@ -261,6 +261,7 @@ def test_a_descriptor_that_the_program_has_reused_is_left_alone(client, tmp_path
     assert (tmp_path / "file").read_bytes() == b"still mine"
 
 
+@pytest.mark.release
 def test_many_threads_leave_few_connections_and_never_share_a_slot(client, tmp_path):
     numbers = range(600)
     with daemon_in(tmp_path, kv_put=echo) as daemon, ThreadPoolExecutor(100) as pool:

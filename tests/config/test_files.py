@@ -301,7 +301,7 @@ def test_the_validator_sees_the_new_files_while_the_old_ones_are_live(pair: Pair
     assert not script.parent.exists()
 
 
-@pytest.mark.landing(first=1)
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("command", "said"),
     [

@@ -231,6 +231,7 @@ def grow(shop: Shop, random: Random, directory: Path, depth: int = 0) -> dict[Pa
     return data
 
 
+@pytest.mark.landing(first=20)
 @pytest.mark.parametrize("seed", range(60))
 def test_no_version_touches_the_data_of_any_tree(shop, seed):
     random = Random(seed)

@@ -29,6 +29,7 @@ def lasting():
         yield Path(name)
 
 
+@pytest.mark.release
 @as_root
 @with_namespaces
 @with_landlock

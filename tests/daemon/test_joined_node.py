@@ -100,6 +100,7 @@ async def test_a_member_with_an_edit_of_its_own_invites_only_by_force():
         assert (await nefia(*invite, "--force")).exit_code == 0
 
 
+@pytest.mark.release
 async def test_the_only_member_with_the_ca_key_is_removed_only_if_confirmed():
     async with tls_cluster() as cluster:
         first = cluster.members[0]

@@ -21,6 +21,7 @@ def migrated(site):
     return [script for _, script in site.migrations]
 
 
+@pytest.mark.release
 async def test_only_a_push_that_changes_the_service_migrates():
     async with deployments(web=MIGRATES) as site:
         leader, standby, _ = site.members

@@ -12,6 +12,7 @@ from nefia.node.cluster.bootstrap import Bootstrapper
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.release
 async def test_a_daemon_without_a_leader_can_say_what_is_wrong(tmp_path, monkeypatch):
     cluster = ClusterConfig(data_dir=tmp_path / "cluster")
     daemon = Daemon(Config(path=None, state_dir=tmp_path, cluster=cluster))

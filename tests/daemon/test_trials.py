@@ -175,6 +175,7 @@ async def test_a_repeated_push_passes_once_the_cause_is_gone():
         assert site.serving() == FIRST
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_recorded", mostly_for_release([True, False], landing=1))
 async def test_old_code_never_follows_a_new_before_start(monkeypatch, is_recorded):
     async def at_once(*_):

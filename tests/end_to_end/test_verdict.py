@@ -36,7 +36,7 @@ def agents_status(daemon: Daemon) -> dict:
     return trio.run(ask)
 
 
-@pytest.mark.quick
+@pytest.mark.release
 def test_status_names_a_dead_member_and_a_lost_majority(workdir: Path) -> None:
     with new_cluster(workdir, raft=PATIENT) as cluster:
         leader = cluster.form().wait_healthy()

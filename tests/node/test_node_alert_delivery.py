@@ -42,6 +42,7 @@ async def results(phone: Phone, node: str) -> dict[str, str]:
     return {each.node_id: each.result for each in tested.results}
 
 
+@pytest.mark.release
 async def test_a_deleted_mailbox_repeats_and_blocks_nothing(nodes: Cluster, phone: Phone) -> None:
     phone.refusing["bob"] = 550
     await post(nodes, phone, "down", "clear")

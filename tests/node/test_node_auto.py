@@ -311,6 +311,7 @@ async def test_a_suspect_leader_does_not_keep_trying_a_guard_that_refuses(servic
     assert [life.node for life in services.lives.running()] == ["n1", "n1"]
 
 
+@pytest.mark.release
 async def test_a_late_answer_does_not_hide_that_a_node_has_lost_its_guard(services):
     """The suspect node would keep transferring to it, and get the leadership back each time."""
     await services.cluster.ask("n1", "drain", id="n3")

@@ -45,7 +45,7 @@ def repair(services, node):
     stub(services, node, DNS).broken = ""
 
 
-@pytest.mark.landing(first=1)
+@pytest.mark.release
 @pytest.mark.parametrize("on_failure", ["auto", "yield"])
 async def test_a_failed_service_moves_to_a_node_that_is_not_preferred(nodes, nursery, on_failure):
     services = await formed(nodes, nursery, evolve(CHECK, name="a", can_run_weight=20))

@@ -111,7 +111,7 @@ async def test_a_unit_reloads_in_its_turn(site):
     assert site.steps() == ["-c", "-a", "+a", "(b", "b)", "+c"]
 
 
-@pytest.mark.landing(first=1)
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(12))
 async def test_any_mix_of_changes_keeps_the_order(site, seed):
     random = Random(seed)

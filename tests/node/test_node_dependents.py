@@ -84,6 +84,7 @@ async def test_any_other_service_runs_on(nodes, nursery, services):
     assert [life.end for life in lives(site, "shop")] == [math.inf]
 
 
+@pytest.mark.release
 async def test_a_dependent_waits_for_a_broken_provider_until_that_is_stopped(nodes, nursery):
     site = await Site(nodes, nursery, DATABASE, evolve(SHOP, requires=("db",))).form()
     site.break_for_good("db")
@@ -95,6 +96,7 @@ async def test_a_dependent_waits_for_a_broken_provider_until_that_is_stopped(nod
     await nodes.until(lambda: site.running_on() == {"shop": "n1"})
 
 
+@pytest.mark.release
 async def test_the_operator_waits_for_the_stops_of_all_dependents(nodes, nursery):
     db = evolve(DATABASE, start_timeout=0.5, stop_timeout=0.5)
     shop = command("shop", "/var/lib/a", "/var/lib/b", stop_timeout=0.5)
@@ -104,6 +106,7 @@ async def test_the_operator_waits_for_the_stops_of_all_dependents(nodes, nursery
     assert answer["service"]["state"] == "stopped"
 
 
+@pytest.mark.release
 async def test_a_worker_restarts_after_its_job_and_delays_nobody(nodes, nursery):
     worker = evolve(WORKER, accept_local_data=("/var/lib/a",))
     site = await Site(nodes, nursery, DATABASE, SHOP, worker).form()

@@ -31,6 +31,7 @@ def serving(services):
     return {life.node for life in services.lives.running()}
 
 
+@pytest.mark.release
 async def test_the_other_server_takes_over_when_the_leaders_cable_is_pulled(services):
     pull_cable(services)
     await trio.sleep(4)

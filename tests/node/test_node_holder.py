@@ -72,6 +72,7 @@ def moves(site):
     return len(site.leaderships) - 1
 
 
+@pytest.mark.release
 async def test_the_others_leave_a_holder_that_fails_a_check_and_return_later(nursery, failing):
     site = await pinned(nursery, SHOP, CHECKED)
     failing.add("n1")
@@ -84,6 +85,7 @@ async def test_the_others_leave_a_holder_that_fails_a_check_and_return_later(nur
     assert site.violations == []
 
 
+@pytest.mark.release
 async def test_a_check_that_fails_everywhere_leaves_the_services_on_the_holder(nursery, failing):
     site = await pinned(nursery, SHOP, CHECKED)
     failing.update(NAMES)
@@ -110,7 +112,7 @@ async def test_a_yielding_service_that_fails_everywhere_leaves_the_data_in_servi
     assert (site.running(), moves(site)) == ({"shop": "n1"}, moves_so_far)
 
 
-@pytest.mark.landing(first=1)
+@pytest.mark.release
 @pytest.mark.parametrize("service", [PLAIN, YIELDING], ids=["auto", "yield"])
 async def test_a_failure_moves_the_others_while_the_holder_is_away(nursery, service):
     site = await pinned(nursery, SHOP, service)
@@ -179,6 +181,7 @@ async def with_two_strikes(nursery, *, seconds_ago):
     return site
 
 
+@pytest.mark.release
 async def test_a_holder_returns_at_once_from_a_restart_whatever_its_earlier_strikes(nursery):
     site = await with_two_strikes(nursery, seconds_ago=16)
     await site.leave("n1")
@@ -248,7 +251,7 @@ async def test_the_services_return_to_a_holder_whose_configuration_differs(nurse
     await site.until(lambda: site.running() == ON_HOLDER, 5)
 
 
-@pytest.mark.landing(first=1)
+@pytest.mark.release
 @pytest.mark.parametrize("accept_loss", [False, True], ids=["a copy", "a loss"])
 async def test_the_services_follow_moved_data_at_once_whatever_the_strikes(nursery, accept_loss):
     site = await pinned(nursery, SHOP, PLAIN)

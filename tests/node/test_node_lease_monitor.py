@@ -47,6 +47,7 @@ def test_one_pause_counts_once_and_old_ones_not_at_all() -> None:
     assert not calls.warning(WINDOW_SECONDS + 1)
 
 
+@pytest.mark.release
 async def test_a_lease_that_came_back_is_a_notice(cluster: Cluster) -> None:
     leader, term = cluster.up["n1"].node, cluster.up["n1"].raft.term
     for times in ("once", "2 times", "3 times"):

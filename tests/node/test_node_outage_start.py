@@ -41,6 +41,7 @@ async def recorded_downtime(nodes) -> float:
     return recorder.last().downtime_ms / 1000
 
 
+@pytest.mark.release
 async def test_the_downtime_begins_when_the_uplink_is_lost(nodes, services, unplugged):
     unplugged.add("n1")
     lost_at = trio.current_time()

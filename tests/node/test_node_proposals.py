@@ -135,6 +135,7 @@ def test_a_proposal_that_is_not_in_the_log_is_refused_without_a_trace() -> None:
     assert not proposals.waiting
 
 
+@pytest.mark.release
 def test_a_flooding_client_neither_delays_nor_shuts_out_another() -> None:
     proposals = filled(MAX_WAITING, [])
     add(proposals, [], ids="ab", client="modest")

@@ -230,7 +230,7 @@ async def test_a_node_that_is_held_starts_nothing_and_makes_way(services):
     )
 
 
-@pytest.mark.landing(first=1)
+@pytest.mark.release
 @pytest.mark.parametrize("change", ["removed", "replaced", "files"])
 async def test_a_reload_during_a_retry_shows_none_of_the_old_failures(services, change):
     """`config push` takes a failure that it sees afterwards for one of the new configuration."""

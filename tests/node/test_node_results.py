@@ -203,6 +203,7 @@ async def test_a_resignation_waits_a_moment_for_the_better_voter(services, nodes
     assert await nodes.new_leader("n1") == "n3"
 
 
+@pytest.mark.release
 async def test_the_status_explains_the_wait_for_a_long_tenure(services, nodes):
     nodes.isolate("n1")
     await trio.sleep(0.1)

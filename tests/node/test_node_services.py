@@ -289,6 +289,7 @@ async def test_a_restore_stops_them_gracefully(services: ServiceCluster) -> None
     assert [life.service for life in sorted(stopped, key=lambda life: life.end)] == ["b", "a"]
 
 
+@pytest.mark.release
 async def test_a_leader_whose_service_fails_yields(services: ServiceCluster) -> None:
     """With `on_failure: yield` it moves to a node where the service may work, and stays if the
     service has recently failed on all."""
@@ -312,6 +313,7 @@ async def test_a_leader_whose_service_fails_yields(services: ServiceCluster) -> 
     assert not services.lives.overlaps()
 
 
+@pytest.mark.release
 async def test_a_transfer_that_fails_before_services_began(
     nodes: Cluster, nursery: trio.Nursery
 ) -> None:

@@ -39,6 +39,7 @@ pytestmark = pytest.mark.slow
 # Taking snapshots.
 
 
+@pytest.mark.release
 @pytest.mark.slow
 async def test_a_snapshot_is_taken_when_enough_was_applied(nursery: trio.Nursery) -> None:
     cluster = with_snapshots(nursery, FEW)
@@ -114,6 +115,7 @@ async def test_a_long_log_triggers_a_snapshot(
     assert len(held(cluster, "n1")) == 1
 
 
+@pytest.mark.release
 async def test_a_snapshot_waits_until_the_log_is_as_large_as_the_state(
     nursery: trio.Nursery,
 ) -> None:
@@ -299,6 +301,7 @@ async def send(cluster: Cluster, name: str, made: list[Step]) -> None:
         )
 
 
+@pytest.mark.release
 async def test_restored_state_is_on_all_nodes_and_begins_an_epoch(nursery: trio.Nursery) -> None:
     cluster = with_snapshots(nursery, FEW)
     await cluster.form("n1", "n2", "n3")
@@ -356,6 +359,7 @@ async def test_a_watcher_is_told_that_everything_has_changed(nursery: trio.Nurse
             assert happening.change == "pushed"
 
 
+@pytest.mark.release
 async def test_a_restore_that_is_cut_short_changes_nothing(nursery: trio.Nursery) -> None:
     """No snapshot is taken meanwhile, since only the log has the steps received so far."""
     cluster = with_snapshots(nursery, FEW)

@@ -35,6 +35,7 @@ async def test_only_a_restart_for_files_stops_anything_beforehand(site):
     assert await site.switch.restarting(changed, {"app"}) == {"db", "app", "proxy", "job"}
 
 
+@pytest.mark.release
 async def test_the_services_stop_after_the_jobs_in_reverse_order_and_start_in_order(site):
     began = trio.current_time()
     site.switch.begin({"db", "app", "job"})

@@ -14,6 +14,7 @@ from tests.tiers import mostly_for_release
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("seed", mostly_for_release(range(3), landing=1))
 async def test_only_a_loss_of_its_own_costs_the_lead(nodes, nursery, monkeypatch, seed):
     lost, random = set(), Random(seed)

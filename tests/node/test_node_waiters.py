@@ -21,6 +21,7 @@ WATCH = parse_request(b'{"action":"watch","events":["queue"]}')
 SOON_SECONDS = 0.1
 
 
+@pytest.mark.release
 async def test_a_change_checks_only_the_claims_that_it_may_concern(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -61,6 +61,7 @@ def shown(site, kind):
     return [*site.up[site.leader].node.status().find(kind)]
 
 
+@pytest.mark.release
 async def test_a_leader_whose_clock_jumps_goes_by_the_others(site, ahead):
     configure(site, "30 * * * *")
     await trio.sleep(5)

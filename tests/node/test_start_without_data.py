@@ -2,6 +2,7 @@
 
 from unittest.mock import patch
 
+import pytest
 import trio
 from attrs import evolve
 
@@ -9,6 +10,7 @@ from tests.node.data_site import NAMES, PLAIN, SHOP, DataSite
 from tests.node.simulated import at_once
 
 
+@pytest.mark.release
 async def test_a_start_does_not_wait_out_the_stop_timeout(nursery):
     shop = evolve(SHOP, stop_timeout=600)
     with patch("trio.to_thread.run_sync", at_once):

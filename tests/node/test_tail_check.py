@@ -112,6 +112,7 @@ async def test_a_voter_that_answers_slowly_is_waited_for(nursery, monkeypatch):
     assert await task_counts(cluster) == [6, 6, 6]
 
 
+@pytest.mark.release
 async def test_voters_that_start_together_elect_a_leader_without_a_timeout(nursery):
     cluster = await stopped_with_one_copy(nursery)
     began = trio.current_time()

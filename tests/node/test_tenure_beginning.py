@@ -186,6 +186,7 @@ async def test_a_hold_keeps_the_services_from_starting(nursery):
     assert not node.services.has_no_failure
 
 
+@pytest.mark.release
 async def test_a_guard_that_a_reload_adds_joins_the_tenure_before_its_service_starts(nursery):
     node = await ServingNode(nursery, INNER, has_guard=False).lead()
     assert not node.services.is_held

@@ -61,7 +61,7 @@ async def move(site, to, **options):
     await trio.sleep(0.3)
 
 
-@pytest.mark.landing(first=1)
+@pytest.mark.release
 @pytest.mark.parametrize("is_pushed", [True, False])
 async def test_a_standby_that_takes_over_with_an_edit_is_the_one_blamed(site, is_pushed):
     await edit(site, "n2", "left by a refused push", is_pushed=is_pushed)

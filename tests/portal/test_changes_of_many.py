@@ -79,6 +79,7 @@ async def test_the_first_commit_has_all_and_the_next_leader_gives_its_answer(
     assert await outcome(web) == after_crash
 
 
+@pytest.mark.release
 async def test_a_reload_shows_the_same_links_after_one_was_used(web, admin):
     page, button, _ = await inviting(web, admin)
     links = links_in(await admin.press(page, button))
@@ -89,6 +90,7 @@ async def test_a_reload_shows_the_same_links_after_one_was_used(web, admin):
     assert (await use(web, links[1])).private_key
 
 
+@pytest.mark.release
 async def test_the_state_remembers_no_link(web, admin):
     page, button, _ = await inviting(web, admin)
     links = links_in(await admin.press(page, button))
@@ -98,6 +100,7 @@ async def test_the_state_remembers_no_link(web, admin):
     assert not [each for each in links if each.rpartition("/")[2] in stored]
 
 
+@pytest.mark.release
 async def test_a_repeated_move_undoes_no_later_change(web, admin):
     page, button, _ = await moving(web, admin)
     await admin.press(page, button)
@@ -108,6 +111,7 @@ async def test_a_repeated_move_undoes_no_later_change(web, admin):
     assert (await person(web, "Ann"))["group"] == "staff"
 
 
+@pytest.mark.release
 async def test_the_same_move_from_a_later_page_is_made_again(web, admin):
     for _ in range(2):
         await admin.press(await question_of_move(admin), "Confirm")
@@ -116,6 +120,7 @@ async def test_the_same_move_from_a_later_page_is_made_again(web, admin):
             await web.office.ask("person_set", who=name, group="staff")
 
 
+@pytest.mark.release
 async def test_a_repeated_list_gets_its_first_answer_from_another_node(web, admin):
     async def assign(rows):
         rows = [each | {"end_key": True} for each in rows]
@@ -134,6 +139,7 @@ async def test_a_repeated_list_gets_its_first_answer_from_another_node(web, admi
     assert await names(web) == ["Ann", "Ben", "desk", "Ivy", "Zoe"]
 
 
+@pytest.mark.release
 async def test_a_search_of_the_history_finds_each_who_has_gained_payroll(web, admin):
     people = [f"Somebody {'of a long line ' * 8}{number:02}" for number in range(20)]
     for number, name in enumerate(people):
@@ -145,6 +151,7 @@ async def test_a_search_of_the_history_finds_each_who_has_gained_payroll(web, ad
     assert [name for name in ("Ann", "Ben", *people) if name not in found] == []
 
 
+@pytest.mark.release
 async def test_the_portal_says_if_it_cannot_tell_what_a_change_opens(web, admin, monkeypatch):
     async def unreadable(*_):
         raise ServiceFailed("wg0.conf cannot be read")

@@ -36,6 +36,7 @@ async def origins(office, **filters):
     return [entry["endpoint"] for entry in (await office.tunnel("log", **filters))["entries"]]
 
 
+@pytest.mark.release
 async def test_the_log_answers_by_time_person_device_and_address(three):  # noqa: F811
     office = three
     _, phone = await a_week(office)

@@ -81,6 +81,7 @@ async def test_a_callback_signs_nobody_in_in_another_browser(visit):
     assert visit.fake.issued[0] not in repr(line)
 
 
+@pytest.mark.release
 async def test_a_person_who_is_not_admitted_is_told_and_logged(visit):
     visit.fake.claims = {"name": "<b>Eve</b>", "groups": ["visitors"]}
     with capture_logs() as logged:

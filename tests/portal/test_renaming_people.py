@@ -34,6 +34,7 @@ async def assert_refused_as(web, admin, name):
     assert await names(web, state="active") == before
 
 
+@pytest.mark.release
 async def test_a_renamed_person_keeps_their_id_their_group_and_their_devices(web, admin):
     before, reached = await person(web, "Ann"), access(web.office)
     form = await admin.follow(await page_of(web, admin, "Ann"), "Rename")

@@ -119,7 +119,7 @@ async def test_a_name_that_staff_have_chosen_gets_them_nothing_from_a_list(web):
     assert (await person(web, "eve"))["group"] is None
 
 
-@pytest.mark.landing(first=1)
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(4))
 async def test_a_preview_promises_exactly_the_links_that_are_made(web, seed):
     admin, random = await web.admin(), Random(seed)

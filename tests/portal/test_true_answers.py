@@ -101,7 +101,7 @@ async def polled(browser, page):
     return (await browser.client.get(page.one(id="connection").attrs["data-poll"])).json()
 
 
-@pytest.mark.landing(first=1)
+@pytest.mark.release
 @pytest.mark.parametrize("obstacle", OBSTACLES)
 async def test_no_page_of_a_link_calls_such_a_device_ready(web, admin, obstacle):
     await obstacle(web)

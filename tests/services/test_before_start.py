@@ -24,6 +24,7 @@ def migrating(directory, script, **keys):
     )
 
 
+@pytest.mark.release
 async def test_it_precedes_each_start_with_the_directory_and_the_variables(tmp_path):
     (tmp_path / "env").write_text("A=file\n")
     keys = {"env": (("B", "env"),), "env_file": str(tmp_path / "env")}
@@ -71,6 +72,7 @@ async def test_run_does_not_follow_it_once_the_data_has_gone(tmp_path):
     assert not (tmp_path / "steps").exists()
 
 
+@pytest.mark.release
 async def test_it_is_fenced_with_the_tenure(tmp_path):
     config = migrating(tmp_path, "trap '' TERM; echo $$ >new; mv new pid; exec sleep 100")
     async with open_guard([config], tmp_path, CLOCK) as guard, trio.open_nursery() as nursery:

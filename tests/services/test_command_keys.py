@@ -33,7 +33,7 @@ def in_shop(shop, **keys):
     return CommandConfig(name="app", **keys)
 
 
-@pytest.mark.landing(first=1)
+@pytest.mark.release
 @pytest.mark.parametrize("finishes_jobs", [False, True])
 async def test_a_command_from_its_start_to_its_stop(tmp_path, shop, finishes_jobs):
     script(

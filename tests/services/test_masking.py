@@ -33,7 +33,7 @@ CUT = ("sh", "-c", f"printf '%s %0{MAX_OUTPUT_BYTES - 7}d' $TOKEN 0; exit 3")
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="runs a command as another user")
 
 
-@pytest.mark.landing(first=1)
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("argv", "shown"), [(FAILS, "3: denied: ${TOKEN}"), (CUT, "3: ${TOKEN} ...")]
 )

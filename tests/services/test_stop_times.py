@@ -151,6 +151,7 @@ async def test_no_other_kill_is_that_fault(tmp_path, keys):
         assert guard.remarks() == []
 
 
+@pytest.mark.release
 async def test_nor_is_a_lost_lease(tmp_path):
     config = stubborn(tmp_path, data=(str(tmp_path),))
     async with open_guard([config], tmp_path, CLOCK) as guard:

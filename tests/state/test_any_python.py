@@ -26,6 +26,7 @@ def refused():
     return {each for each in map(chr, range(sys.maxunicode + 1)) if not is_printable(each)}
 
 
+@pytest.mark.release
 def test_the_refused_characters_never_change(refused):
     listed = "".join(sorted(refused)).encode(errors="surrogatepass")
     assert sha256(listed).hexdigest()[:16] == "0702a39ea228af3f"

@@ -194,6 +194,7 @@ def test_a_restore_changes_neither_the_entries_nor_the_retention(hub):
     assert hub.machine.tunnels.connection_log.retention_ms == DAY_MS
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("seed", range(3))
 def test_every_sighting_is_covered_and_a_snapshot_continues_alike(hub, seed):
     random = Random(seed)

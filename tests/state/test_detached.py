@@ -150,6 +150,7 @@ def test_only_the_new_level_detaches():
     assert c.CancelTask("1", abandons=True).needed_level == 12
 
 
+@pytest.mark.landing(first=3)
 @pytest.mark.parametrize("seed", range(10))
 def test_begun_work_keeps_its_handle_and_its_host_until_a_worker_reports(fleet, seed):
     random = Random(seed)

@@ -165,6 +165,7 @@ def test_the_largest_queue_goes_by_size_and_not_by_count():
     assert driver.machine.largest_queue() == ("large", TaskState.DONE)
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("seed", range(5))
 def test_a_node_that_loads_a_snapshot_counts_and_decides_alike(seed):
     random = Random(seed)

@@ -107,6 +107,7 @@ def goes_on(driver):
 # What goes.
 
 
+@pytest.mark.release
 def test_a_queue_runs_for_as_long_as_it_likes():
     driver = state()
     flood(driver)
@@ -119,6 +120,7 @@ def test_below_level_12_it_fills_the_state():
         flood(state(level=SAFE_DEFAULTS_LEVEL))
 
 
+@pytest.mark.release
 def test_the_oldest_tasks_of_the_largest_queue_go():
     driver = state()
     quiet = work(driver, 50, queue="quiet")

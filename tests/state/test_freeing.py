@@ -3,6 +3,8 @@
 import gc
 from contextlib import contextmanager
 
+import pytest
+
 from nefia.state.machine import Machine
 from nefia.state.records import KINDS, Counters, DeadTaskFate, StateLimit, Task
 from nefia.state.restore import steps
@@ -31,12 +33,14 @@ def leaving_no_cycles():
         gc.enable()
 
 
+@pytest.mark.release
 def test_no_part_of_a_machine_is_in_a_cycle():
     with_every_record().digest()  # The first use fills caches.
     with leaving_no_cycles():
         with_every_record().watch(print)
 
 
+@pytest.mark.release
 def test_work_and_restores_make_no_cycles():
     changes, _, worked = told(seed=1, number=300)
     restore = list(steps("r-1", worked.snapshot_records(), 5))

@@ -583,7 +583,7 @@ class Schedule:
         self.events.add("loaded")
 
 
-@pytest.mark.landing(first=3)
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("seed", range(12))
 def test_no_command_runs_twice_at_once_or_out_of_order(seed):
     schedule = Schedule(seed)

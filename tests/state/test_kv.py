@@ -275,6 +275,7 @@ def listed(machine, prefix, limit):
     return found
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("seed", mostly_for_release(range(3), landing=1))
 def test_a_node_that_restarts_all_the_time_agrees_with_a_dict_and_with_another_node(seed):
     """The limit is low, so the two also have to agree on what fits."""

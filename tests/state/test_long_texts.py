@@ -46,6 +46,7 @@ def test_every_task_is_done(hosts):
     assert work(hosts, *acks(c.AckWithLongResult)).done == hosts
 
 
+@pytest.mark.release
 def test_every_task_has_all_its_attempts():
     assert getattr(work(700, *failures(c.FailWithLongError)), TaskState.DEAD) == 700
 

@@ -265,6 +265,7 @@ def random_command(random, driver):
     return random.choice(choices)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("seed", mostly_for_release(range(3), landing=1))
 def test_a_node_that_loads_a_snapshot_counts_and_decides_the_same(seed):
     random, driver = Random(seed), limited(MIB)

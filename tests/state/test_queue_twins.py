@@ -156,6 +156,7 @@ class Twins:
         self.reload()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("seed", mostly_for_release(range(20), landing=1))
 def test_a_loaded_state_goes_on_like_the_one_that_was_saved(seed):
     twins = Twins(seed)

@@ -122,6 +122,7 @@ def test_a_snapshot_with_slots_out_of_order_is_corrupt():
         Machine.from_records([*others, later, earlier])
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("seed", range(5))
 def test_a_node_that_loads_snapshots_keeps_the_state_of_one_that_does_not(seed):
     random = Random(seed)

@@ -39,6 +39,7 @@ def recorded(seed: int) -> str:
     return f"{seed} {machine.digest()} {blake2b(b''.join(parts), digest_size=16).hexdigest()}"
 
 
+@pytest.mark.landing(first=2)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_the_results_equal_the_recorded_ones(seed: int) -> None:
     assert recorded(seed) == FIXTURE.read_text().splitlines()[seed]

@@ -51,6 +51,7 @@ def any_step(random):
     )
 
 
+@pytest.mark.landing(first=13)
 @pytest.mark.parametrize("seed", range(40))
 def test_random_steps_have_the_effect_of_all_or_of_none(monkeypatch, seed):
     """The limits are low, so that steps also fail for the size of the whole state."""

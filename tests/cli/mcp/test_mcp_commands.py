@@ -129,12 +129,11 @@ def ids_in(report):
 # Who may run commands.
 
 
-@pytest.mark.landing(first=1)
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("queues", "read_only", "offered"),
     [(["fleet"], False, OF_COMMANDS), (["fleet"], True, set()), ([], False, set())],
 )
-@pytest.mark.quick
 async def test_the_tools_need_a_named_queue_and_no_read_only(queue, queues, read_only, offered):
     server = build(queue, read_only=read_only, names="dotted", command_queues=queues)
     async with Client(server) as client:
@@ -184,7 +183,7 @@ def test_the_option_takes_no_empty_or_internal_queue(daemon, name):
 # Starting them.
 
 
-@pytest.mark.quick
+@pytest.mark.release
 async def test_a_key_runs_nothing_twice(queue):
     async with queue.agent() as client:
         first = await run(client, hosts=["web-1", "web-2", "web-1"])

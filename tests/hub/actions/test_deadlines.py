@@ -197,6 +197,7 @@ async def test_the_time_starts_no_earlier_than_the_upgrade(unformed, released):
     assert await kept_out(office) == {*STAFF}
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "seed", [0, *(pytest.param(seed, marks=pytest.mark.release) for seed in range(1, 30))]
 )

@@ -21,6 +21,7 @@ async def reach_of(visitor):
     return [[rule["to"] for rule in each["may_reach"]] for each in shown]
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("seed", range(3))
 async def test_devices_reach_what_the_latest_claims_grant(office, seed):
     office.configure(staff=STAFF)

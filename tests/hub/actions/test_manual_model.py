@@ -12,6 +12,7 @@ STEPS = 60
 SEEDS = mostly_for_release(range(60), landing=2)
 
 
+@pytest.mark.landing(first=1)
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_devices_get_what_the_manual_says(unformed, monkeypatch, seed):
     run = Run(monkeypatch)

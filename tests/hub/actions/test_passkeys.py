@@ -112,6 +112,7 @@ async def test_a_wrong_answer_is_refused_and_uses_nothing_up(office):
         await device.sign_in()
 
 
+@pytest.mark.release
 async def test_no_damaged_answer_signs_in(office):
     device, random = await enrol(office), Random(1)
     sound = await device.prepare()

@@ -66,6 +66,7 @@ async def test_an_outage_suspends_nobody(office, fault):
     assert [*await directory.warnings()] == ([] if fault == "failed" else ["grace"])
 
 
+@pytest.mark.release
 async def test_many_refusals_have_a_grace_that_no_failover_extends(three):
     directory = await staffed(three)
     directory.fault = "refused"
@@ -137,6 +138,7 @@ async def test_earlier_leavers_give_the_next_no_grace(office):
         assert leaver in await kept_out(office)
 
 
+@pytest.mark.release
 async def test_a_token_that_a_failover_lost_has_a_grace(three):
     directory = await staffed(three)
     del directory.claims["carl"]

@@ -140,6 +140,7 @@ def test_a_device_that_is_alone_has_to_ask_a_name_server_for_long(tries, verdict
     assert found.verdict(50) is verdict
 
 
+@pytest.mark.release
 def test_its_memory_is_bounded():
     found = Silence(OF_NETWORK)
     for number in range(15_000):

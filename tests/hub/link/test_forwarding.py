@@ -51,7 +51,7 @@ def with_docker(tmp_path):
     return "env", f"PATH={tmp_path}:/usr/bin:/usr/sbin:/bin:/sbin"
 
 
-@pytest.mark.quick
+@pytest.mark.release
 def test_the_links_forward_although_the_sysctl_is_left_to_docker(host, with_docker):
     host.run("ip", "link", "add", "old", "type", "bridge")
     host.run(*with_docker, sys.executable, "-c", TURN_ON)

@@ -33,6 +33,7 @@ def all_pages(search, request, hub):
     return [*page, *(all_pages(search, replace(request, cursor=cursor), hub) if cursor else ())]
 
 
+@pytest.mark.release
 @settings(max_examples=300)
 @given(PEERS, REQUESTS)
 def test_the_pages_hold_each_peer_that_passes_once_and_in_order(drawn, request):

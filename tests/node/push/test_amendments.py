@@ -34,6 +34,7 @@ def channels_of(site, node):
     return (site.directory(node) / FILE_NAME).read_text()
 
 
+@pytest.mark.release
 async def test_other_edits_are_neither_pushed_nor_overwritten_nor_reloaded(site):
     for node in site.up:
         site.edit(node, f"edited on {node}")

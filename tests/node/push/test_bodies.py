@@ -26,6 +26,7 @@ def code_on(machines, name):
     return (machines.directory(name) / "app/main.js").read_text()[0]
 
 
+@pytest.mark.release
 async def test_a_server_that_was_down_gets_the_bodies_and_can_roll_back(three):
     three.crash("n3")
     await three.until(lambda: not three.up["n1"].node.certificate_of("n3"))

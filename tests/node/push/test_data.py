@@ -22,6 +22,7 @@ async def run_services(machines, *names):
     await machines.until(lambda: machines.up["n1"].node.member_health.placement.services == names)
 
 
+@pytest.mark.release
 async def test_each_directory_needs_a_record_of_its_kind_and_all_one_holder(machines):
     async def record(path, holder):
         await machines.up["n1"].node.replica.change(DataRecord("token", holder).stored_for(path))
@@ -42,6 +43,7 @@ async def test_each_directory_needs_a_record_of_its_kind_and_all_one_holder(mach
     await machines.check("n1")
 
 
+@pytest.mark.release
 async def test_a_migration_needs_the_holder_of_its_data(machines):
     await machines.form("n1", "n2", "n3")
     await machines.until(lambda: machines.starts)
@@ -59,6 +61,7 @@ async def test_a_migration_needs_the_holder_of_its_data(machines):
         await machines.check("n1")
 
 
+@pytest.mark.release
 async def test_a_service_does_not_leave_the_directory_that_it_has_started_on(machines):
     await machines.form("n1", "n2")
     await machines.until(lambda: machines.starts)
