@@ -2,16 +2,19 @@
 
 import errno
 import os
+import shutil
 import time
 from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
 
+from nefia.base import linux
 from nefia.base.errors import Permission, TooLarge
 from nefia.config.files import reading, scans, stamps, trees
 from nefia.config.files.data import data_in_files
 from nefia.config.files.databases import SQLITE_HEADER
+from nefia.config.files.places import STAGED, hidden
 from nefia.config.files.sets import SMALL_BYTES, FileSet
 from nefia.config.files.trees import Reader
 from nefia.config.schema.services import CommandConfig
@@ -90,7 +93,7 @@ def test_a_remembered_tree_counts_towards_the_limits(app, monkeypatch):
 
 def test_an_idle_daemon_frees_the_trees(app, monkeypatch):
     tree_of(app)
-    monkeypatch.setattr(stamps, "BRIEF_SECONDS", 1)
+    monkeypatch.setattr(stamps, "BRIEF_SECONDS", 0)
     stamps.remembered([str(app)], tuple)
     assert not any(each._results for each in stamps._briefs)
 
@@ -164,6 +167,63 @@ def test_a_large_directory_of_data_hides_no_later_data(app, monkeypatch):
         name="app", run=("true",), files=(str(app),), accept_local_data=declared
     )
     assert {each.path for each in data_in_files([service])} == {f"{app}/lib", f"{app}/z.db"}
+
+
+@pytest.fixture
+def watched(app, monkeypatch):
+    monkeypatch.setattr(scans, "SMALL_ENTRIES", 1)
+    monkeypatch.setattr(scans, "WATCHED_SECONDS", 10**10)
+    monkeypatch.setattr(scans, "_large_trees", {})
+    tree_of(app)
+    return tree_of(app)
+
+
+def test_a_large_tree_is_not_scanned_again_for_hidden_names_or_bytecode(app, watched):
+    before = scans.scan(str(app))
+    (app / "lib/__pycache__").mkdir()
+    (app / "lib" / hidden(app / "lib/a.js", STAGED)).touch()
+    assert scans.scan(str(app)) is before
+
+
+def replace_the_directory_above(file):
+    root = file.parents[2]
+    root.rename(root.with_name(f"{root.name}-old"))
+    file.parent.mkdir(parents=True)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        overwrite_with_the_same_size_and_mtime,
+        os.unlink,
+        lambda file: file.chmod(0o600),
+        lambda file: file.parents[1].chmod(0o700),
+        lambda file: file.with_name("b.js").symlink_to("a.js"),
+        lambda file: file.parent.rename(file.parents[2] / "outside"),
+        lambda file: shutil.rmtree(file.parents[1]),
+        replace_the_directory_above,
+    ],
+)
+def test_each_change_of_a_watched_tree_shows_at_once(app, watched, change):
+    change(app / "lib/a.js")
+    assert tree_of(app) != watched
+
+
+def test_a_change_that_inotify_misses_shows_later(app, tmp_path, watched, monkeypatch):
+    monkeypatch.setattr(scans, "WATCHED_SECONDS", 0)
+    os.link(app / "lib/a.js", tmp_path / "elsewhere")
+    (app / "new").touch()
+    before = tree_of(app)
+    (tmp_path / "elsewhere").write_text("new")
+    assert tree_of(app) != before
+
+
+def test_a_tree_that_cannot_be_watched_is_scanned_each_time(app, watched, monkeypatch):
+    monkeypatch.setattr(linux, "inotify_add_watch", Mock(side_effect=OSError(errno.ENOSPC, "")))
+    (app / "new").mkdir()
+    before = tree_of(app)
+    (app / "new/b.js").touch()
+    assert tree_of(app) != before
 
 
 def test_a_renamed_account_shows(app, monkeypatch):

@@ -4,7 +4,8 @@
 * `contents` leaves the content of large sets on the disk, and `body` moves it in pieces.
 * `places` finds and opens paths without following a link that another user can change.
 * `reading` collects them, `changes` compares them with this machine's, and `writing` installs them.
-* `scans` tells which entries have changed, `trees` reads only those, and `stamps` keeps results.
+* `scans` tells which entries have changed, and `watches` whether a large tree needs a scan at all.
+* `trees` reads only the changed entries, and `stamps` keeps the results that follow from them.
 * `data` finds a service's data among them, for which every installation is refused.
 * `databases` tells a library's own database from data.
 * `users` finds the paths that a service uses, also among those that another lists.

@@ -4,21 +4,25 @@ Any change of a file's content, owners, mode or ACL sets its ctime, and so does 
 in a directory. So whatever was learned of an entry holds for as long as its *stamp* is the same.
 
 One step of a push asks several questions about the same trees. Within `one_look`, they share one
-scan.
+scan. A large tree takes a tenth of a second, and several threads ask about it while a service is
+down for a push. So its last scan also serves later callers, until inotify reports a change.
 """
 
 import os
 import stat
+import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
+from itertools import count
 from typing import TypeAlias
 
 from msgspec import Struct
 
 from nefia.config.files.places import is_hidden, opened
-from nefia.config.files.sets import BYTECODE, MAX_DEPTH, MAX_ENTRIES
+from nefia.config.files.sets import BYTECODE, MAX_DEPTH, MAX_ENTRIES, SMALL_ENTRIES
+from nefia.config.files.watches import Watch
 from nefia.config.schema.systemd import DROP_IN_NAME
 
 SETTLED_SECONDS = 2.0
@@ -27,6 +31,9 @@ Some file systems count whole seconds, and one write to a large file takes a whi
 SMALL_SETTLED_SECONDS = 0.03
 """The same for a small file whose ctime has fractions. The kernel's tick is at most 10 ms."""
 SMALL_FILE_BYTES = 64 * 1024
+WATCHED_SECONDS = 4.0
+"""How long a large tree's scan is used again. It is below the period of the search for drift."""
+MAX_WATCHED = 16
 
 Stamp: TypeAlias = tuple[int, int, int]
 """An entry's device, inode and ctime."""
@@ -41,6 +48,9 @@ class Status(Struct, frozen=True, gc=False):
     """None if the entry's next change might not show."""
 
 
+_numbers = count()
+
+
 class Scan:
     """The entries at and below the real path `top`, apart from the real paths in `left_out`.
 
@@ -48,7 +58,11 @@ class Scan:
     `top`. An error further down is noted in `unreadable`, and the scan goes on.
     """
 
-    def __init__(self, top: str, left_out: frozenset[str] = frozenset()) -> None:
+    def __init__(
+        self, top: str, left_out: frozenset[str] = frozenset(), watch: Watch | None = None
+    ) -> None:
+        self.number = next(_numbers)
+        """It stands for the whole tree for as long as this scan is used."""
         self.statuses: dict[str, Status] = {}
         """By real path. Each directory is followed by its entries, in the order of their names."""
         self.beyond_limits = ""
@@ -57,6 +71,7 @@ class Scan:
         self.untidy: list[str] = []
         """The directories in which an installation has left hidden names."""
         self._left_out = left_out
+        self._watch = watch
         self._now = time.clock_gettime(time.CLOCK_REALTIME)
         above, name = os.path.split(top)
         with suppress(FileNotFoundError), opened(above) as parent:
@@ -79,6 +94,8 @@ class Scan:
 
     def _enter(self, parent: int, path: str, name: str, depth: int) -> None:
         with opened(name, parent) as directory:
+            if self._watch:
+                self._watch.add(directory)
             for inner in sorted(os.listdir(directory)):
                 if self.beyond_limits:
                     return
@@ -101,6 +118,47 @@ def stamp_of(found: os.stat_result, now: float) -> Stamp | None:
     return found.st_dev, found.st_ino, found.st_ctime_ns
 
 
+class _LargeTree:
+    """A tree whose last scan is kept."""
+
+    def __init__(self, top: str) -> None:
+        self._top = top
+        self._watch = Watch()
+        self._lock = threading.Lock()
+        self._last: tuple[Scan, tuple[int, int], float] | None = None
+        """The scan, the device and inode of the top, and the time until which it may be used."""
+
+    def scan(self) -> Scan:
+        with self._lock:
+            now = time.clock_gettime(time.CLOCK_MONOTONIC)
+            found = os.lstat(self._top)
+            identity = found.st_dev, found.st_ino  # A directory above it may have been replaced.
+            if not self._watch.take_changes() and self._last:
+                last, last_identity, until = self._last
+                if identity == last_identity and now < until:
+                    return last
+            self._last = None
+            new = Scan(self._top, watch=self._watch)
+            self._last = new, identity, now + WATCHED_SECONDS
+            return new
+
+
+_large_trees: dict[str, _LargeTree] = {}
+os.register_at_fork(after_in_child=_large_trees.clear)  # The child may get another view.
+
+
+def _present_scan(top: str, left_out: frozenset[str]) -> Scan:
+    if not left_out and (large := _large_trees.get(top)):
+        with suppress(FileNotFoundError):
+            return large.scan()
+    found = Scan(top, left_out)
+    if not left_out and len(found.statuses) > SMALL_ENTRIES:
+        if len(_large_trees) >= MAX_WATCHED:
+            _large_trees.clear()
+        _large_trees.setdefault(top, _LargeTree(top))
+    return found
+
+
 _looks: ContextVar[dict[tuple[str, frozenset[str]], Scan] | None] = ContextVar(
     "looks", default=None
 )
@@ -111,9 +169,9 @@ def scan(top: str, left_out: frozenset[str] = frozenset()) -> Scan:
     """Return a `Scan`, which must not be changed. Raises OSError."""
     looks = _looks.get()
     if looks is None:
-        return Scan(top, left_out)
+        return _present_scan(top, left_out)
     if (top, left_out) not in looks:
-        looks[top, left_out] = Scan(top, left_out)
+        looks[top, left_out] = _present_scan(top, left_out)
     return looks[top, left_out]
 
 

@@ -5,6 +5,7 @@ Large ones, such as a decoded version, are kept only in a `Brief`: for the steps
 """
 
 import os
+import threading
 import time
 from collections.abc import Callable, Hashable, Iterable
 from functools import lru_cache
@@ -18,15 +19,15 @@ KEPT_SECONDS = 900
 """How long a result is trusted at most. It also depends on the names of users and groups, which
 may come from elsewhere than `ACCOUNTS`."""
 ACCOUNTS = ("/etc/passwd", "/etc/group")
-MAX_REMEMBERED = 256
+MAX_REMEMBERED = 1024
 
 
 class Brief[T]:
-    """Keeps the `most` newest results of one kind, until the present minute ends."""
+    """Keeps the `most` newest results of one kind, until none was asked for in `BRIEF_SECONDS`."""
 
     def __init__(self, most: int) -> None:
         self._most = most
-        self._minute = 0
+        self._used_at = 0.0
         self._results: dict[Hashable, tuple[object, T]] = {}
         _briefs.append(self)
 
@@ -36,6 +37,7 @@ class Brief[T]:
         The result must not be changed.
         """
         self.expire()
+        self._used_at = time.clock_gettime(time.CLOCK_MONOTONIC)
         results = self._results
         known = results.pop(key, None)
         result = known[1] if known is not None and known[0] == stamp else compute()
@@ -45,9 +47,7 @@ class Brief[T]:
         return result
 
     def expire(self) -> None:
-        minute = int(time.clock_gettime(time.CLOCK_MONOTONIC) // BRIEF_SECONDS)
-        if minute != self._minute:
-            self._minute = minute
+        if time.clock_gettime(time.CLOCK_MONOTONIC) >= self._used_at + BRIEF_SECONDS:
             self._results = {}
 
 
@@ -65,7 +65,14 @@ def remembered[T](paths: Iterable[str], read: Callable[..., T], *arguments: Hash
         stamp = stamp_of_trees(paths)
         if stamp is None:
             return read(*arguments)
-        return cast(T, _result(read, arguments, stamp))
+        # Two threads that work out the same result take far more than twice as long.
+        with _lock_for(read, arguments):
+            return cast(T, _result(read, arguments, stamp))
+
+
+@lru_cache(MAX_REMEMBERED)
+def _lock_for(_read: Callable[..., object], _arguments: tuple[Hashable, ...]) -> threading.Lock:
+    return threading.Lock()
 
 
 @lru_cache(MAX_REMEMBERED)
@@ -76,7 +83,7 @@ def _result(read: Callable[..., object], arguments: tuple[Hashable, ...], _stamp
 def stamp_of_trees(paths: Iterable[str]) -> int | None:
     """Return a value that changes with anything at or below these paths.
 
-    Return None if the next change might not show, or if there are too many entries to tell.
+    Return None if a tree cannot be read, or has too many entries to tell.
     """
     facts: list[object] = [time.clock_gettime(time.CLOCK_REALTIME) // KEPT_SECONDS]
     try:
@@ -88,9 +95,9 @@ def stamp_of_trees(paths: Iterable[str]) -> int | None:
             facts += [(it.st_mode, it.st_uid, it.st_gid) for it in map(os.stat, Path(real).parents)]
             found = scan(real)
             stamps = [each.stamp for each in found.statuses.values()]
-            if found.beyond_limits or found.unreadable or None in stamps:
+            if found.beyond_limits or found.unreadable:
                 return None
-            facts += stamps
+            facts += [found.number] if None in stamps else stamps
     except OSError:
         return None
     return hash(tuple(facts))

@@ -7,7 +7,7 @@ insists. A rollback is a push of a kept bundle. Then (`sender`):
 
 1. **Check.** Each reachable member fetches the bundle, validates it, and says what would change
    (`review`).
-2. **Store.** After the operator's confirmation, each fetches it again and makes it durable.
+2. **Store.** After the operator's confirmation, each makes it durable.
 3. **Commit.** Once so many servers have it that every majority includes one, the statement goes
    into the log (`nefia.provisioning.statements`). The push no longer depends on its sender.
 4. **Install.** Each member sees the statement, fetches the bundle from any other if it lacks it,

@@ -52,6 +52,8 @@ class Bundles:
         self.on_disk = partial(outside.in_thread, limiter=trio.CapacityLimiter(1))
         """Runs one function at a time, even if an earlier caller was cancelled."""
         self._one_body = trio.Lock()
+        self._last_fetched: dict[bytes, bytes] = {}
+        """One bundle by its digest. A push has it checked, and then asks for it to be stored."""
 
     def history(self) -> History:
         return History(self._config_path, self._node().cluster_id)
@@ -90,6 +92,7 @@ class Bundles:
             return data
         data = await self.fetch(version, sources)
         await self.on_disk(self.store.keep, version, data)
+        self._last_fetched = {}
         if not await self._has_body_of(data):  # Until now, no bundle has kept it from a sweep.
             raise NotFound("another push has displaced its files", hint="run the command again")
         return data
@@ -111,14 +114,16 @@ class Bundles:
         """
         if data := self.offered.get(version.digest):
             return data
+        checked = self._last_fetched.get(version.digest)
         errors: dict[str, NefiaError] = {}
         for peer in sources:
             try:
-                data = await self.fetch_from(peer, version)
+                data = checked or await self.fetch_from(peer, version)
                 await self.fetch_body_from(peer, data)
             except NefiaError as error:
                 errors[peer] = error
             else:
+                self._last_fetched = {version.digest: data}
                 return data
         reasons = [f"{peer}: {error.message}" for peer, error in errors.items()]
         are_silent = errors and all(isinstance(each, UNREACHABLE) for each in errors.values())
