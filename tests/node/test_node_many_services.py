@@ -11,12 +11,27 @@ import trio
 from nefia.config import load
 from nefia.config.files import users
 from nefia.config.schema.services import CommandConfig
+from nefia.node.monitors import config_drift
 from nefia.node.settings import file_digests
 from tests.node.job_site import Site
 
 pytestmark = pytest.mark.slow
 
 COUNT = 30
+
+
+async def test_members_are_compared_again_only_after_a_change(nodes, monkeypatch):
+    await nodes.form("n1", "n2", "n3")
+    monitor = nodes.up["n2"].node.drift_monitor
+    monitor.update({"services[0].name": "other"})
+    await nodes.until(lambda: nodes.up["n1"].node.drift_monitor.warning)
+    await trio.sleep(1)
+    for name in ("_differing_keys", "_salted"):
+        monkeypatch.setattr(config_drift, name, Mock(wraps=getattr(config_drift, name)))
+    monitor.update_files({})
+    await trio.sleep(2 * config_drift.CHECK_SECONDS)
+    assert config_drift._differing_keys.call_count == 0
+    assert config_drift._salted.call_count == 0
 
 
 async def test_a_failure_and_a_reload_look_at_each_services_paths_once(nodes, nursery, monkeypatch):

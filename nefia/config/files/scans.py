@@ -16,14 +16,15 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from itertools import count
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from msgspec import Struct
 
 from nefia.config.files.places import is_hidden, opened
 from nefia.config.files.sets import BYTECODE, MAX_DEPTH, MAX_ENTRIES, SMALL_ENTRIES
-from nefia.config.files.watches import Watch
+from nefia.config.files.watches import LOCAL_FILE_SYSTEMS, Watch
 from nefia.config.schema.systemd import DROP_IN_NAME
+from nefia.linux import mounts
 
 SETTLED_SECONDS = 2.0
 """A file that is younger may change again without another ctime, since that clock is coarse.
@@ -62,7 +63,8 @@ class Scan:
         self, top: str, left_out: frozenset[str] = frozenset(), watch: Watch | None = None
     ) -> None:
         self.number = next(_numbers)
-        """It stands for the whole tree for as long as this scan is used."""
+        """Tells it from other scans. It takes the place of the stamps while a file is too young to
+        have one."""
         self.statuses: dict[str, Status] = {}
         """By real path. Each directory is followed by its entries, in the order of their names."""
         self.beyond_limits = ""
@@ -118,33 +120,49 @@ def stamp_of(found: os.stat_result, now: float) -> Stamp | None:
     return found.st_dev, found.st_ino, found.st_ctime_ns
 
 
+class _Kept(NamedTuple):
+    scan: Scan
+    watch: Watch
+    top: tuple[int, int]
+    """The device and the inode, since a directory above the top may be replaced."""
+    until: float
+
+
 class _LargeTree:
-    """A tree whose last scan is kept."""
+    """A directory whose last scan is kept."""
 
     def __init__(self, top: str) -> None:
         self._top = top
-        self._watch = Watch()
         self._lock = threading.Lock()
-        self._last: tuple[Scan, tuple[int, int], float] | None = None
-        """The scan, the device and inode of the top, and the time until which it may be used."""
+        self._kept: _Kept | None = None
 
     def scan(self) -> Scan:
         with self._lock:
-            now = time.clock_gettime(time.CLOCK_MONOTONIC)
             found = os.lstat(self._top)
-            identity = found.st_dev, found.st_ino  # A directory above it may have been replaced.
-            if not self._watch.take_changes() and self._last:
-                last, last_identity, until = self._last
-                if identity == last_identity and now < until:
-                    return last
-            self._last = None
-            new = Scan(self._top, watch=self._watch)
-            self._last = new, identity, now + WATCHED_SECONDS
+            top = found.st_dev, found.st_ino
+            self.expire()
+            if (kept := self._kept) and kept.top == top and not kept.watch.has_seen_change():
+                return kept.scan
+            self._kept = None
+            until = time.clock_gettime(time.CLOCK_MONOTONIC) + WATCHED_SECONDS
+            watch = Watch()
+            new = Scan(self._top, watch=watch)
+            if stat.S_ISDIR(found.st_mode) and not new.unreadable:
+                self._kept = _Kept(new, watch, top, until)
             return new
+
+    def expire(self) -> None:
+        if (kept := self._kept) and time.clock_gettime(time.CLOCK_MONOTONIC) >= kept.until:
+            self._kept = None
 
 
 _large_trees: dict[str, _LargeTree] = {}
-os.register_at_fork(after_in_child=_large_trees.clear)  # The child may get another view.
+os.register_at_fork(after_in_child=_large_trees.clear)  # The child may change its mounts.
+
+
+def free_old_scans() -> None:
+    for each in [*_large_trees.values()]:
+        each.expire()
 
 
 def _present_scan(top: str, left_out: frozenset[str]) -> Scan:
@@ -152,7 +170,8 @@ def _present_scan(top: str, left_out: frozenset[str]) -> Scan:
         with suppress(FileNotFoundError):
             return large.scan()
     found = Scan(top, left_out)
-    if not left_out and len(found.statuses) > SMALL_ENTRIES:
+    is_large = not left_out and len(found.statuses) > SMALL_ENTRIES
+    if is_large and mounts.mount_of(top).kind in LOCAL_FILE_SYSTEMS:
         if len(_large_trees) >= MAX_WATCHED:
             _large_trees.clear()
         _large_trees.setdefault(top, _LargeTree(top))

@@ -7,12 +7,13 @@ Large ones, such as a decoded version, are kept only in a `Brief`: for the steps
 import os
 import threading
 import time
+from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable
 from functools import lru_cache
 from pathlib import Path
 from typing import Any, cast
 
-from nefia.config.files.scans import one_look, scan
+from nefia.config.files.scans import free_old_scans, one_look, scan
 
 BRIEF_SECONDS = 60
 KEPT_SECONDS = 900
@@ -23,12 +24,13 @@ MAX_REMEMBERED = 1024
 
 
 class Brief[T]:
-    """Keeps the `most` newest results of one kind, until none was asked for in `BRIEF_SECONDS`."""
+    """Keeps the `most` newest results of one kind, each for `BRIEF_SECONDS` after its last use."""
 
     def __init__(self, most: int) -> None:
         self._most = most
-        self._used_at = 0.0
-        self._results: dict[Hashable, tuple[object, T]] = {}
+        self._results: OrderedDict[Hashable, tuple[object, T, float]] = OrderedDict()
+        """Each result between its stamp and the time of its last use, the least recent first."""
+        self._lock = threading.Lock()
         _briefs.append(self)
 
     def get(self, key: Hashable, stamp: object, compute: Callable[[], T]) -> T:
@@ -36,19 +38,20 @@ class Brief[T]:
 
         The result must not be changed.
         """
-        self.expire()
-        self._used_at = time.clock_gettime(time.CLOCK_MONOTONIC)
-        results = self._results
-        known = results.pop(key, None)
+        known = self._results.get(key)
         result = known[1] if known is not None and known[0] == stamp else compute()
-        results[key] = stamp, result
-        if len(results) > self._most:
-            results.pop(next(iter(results.copy())), None)  # Other threads use it too.
+        with self._lock:
+            self._results[key] = stamp, result, time.clock_gettime(time.CLOCK_MONOTONIC)
+            self._results.move_to_end(key)
+            if len(self._results) > self._most:
+                self._results.popitem(last=False)
         return result
 
     def expire(self) -> None:
-        if time.clock_gettime(time.CLOCK_MONOTONIC) >= self._used_at + BRIEF_SECONDS:
-            self._results = {}
+        oldest = time.clock_gettime(time.CLOCK_MONOTONIC) - BRIEF_SECONDS
+        with self._lock:
+            while self._results and next(iter(self._results.values()))[2] <= oldest:
+                self._results.popitem(last=False)
 
 
 _briefs: list[Brief[Any]] = []
@@ -61,6 +64,7 @@ def remembered[T](paths: Iterable[str], read: Callable[..., T], *arguments: Hash
     """
     for each in _briefs:  # An idle daemon comes by here, and so frees what a push has needed.
         each.expire()
+    free_old_scans()
     with one_look():
         stamp = stamp_of_trees(paths)
         if stamp is None:

@@ -1,7 +1,7 @@
 """Tells by inotify whether anything in some directories has changed, without a look at them.
 
-inotify misses a write through a hard link elsewhere, a new mount, and another machine's write to a
-share. So a caller trusts it only for a few seconds.
+inotify misses a write through a hard link elsewhere, a write through a mapping, and a new mount.
+So a caller trusts it only for a few seconds.
 """
 
 import os
@@ -12,11 +12,20 @@ from nefia.base import linux
 from nefia.config.files.places import is_hidden
 from nefia.config.files.sets import BYTECODE
 
-_CHANGES = 0xFCE
-"""inotify(7): MODIFY, ATTRIB, CLOSE_WRITE, both MOVEDs, CREATE, DELETE, and both SELFs."""
+# inotify(7)
+_MODIFY = 0x2
+_ATTRIB = 0x4
+_CLOSE_WRITE = 0x8
+_MOVE = 0xC0
+_CREATE = 0x100
+_DELETE = 0x200
+_MOVE_SELF = 0x800
+_CHANGES = _MODIFY | _ATTRIB | _CLOSE_WRITE | _MOVE | _CREATE | _DELETE | _MOVE_SELF
 _EVENT = struct.Struct("iIII")
 """The last field is the length of the name that follows."""
-_READ_BYTES = 64 * 1024
+_READ_BYTES = 256 * 1024
+LOCAL_FILE_SYSTEMS = ("btrfs", "ext4", "f2fs", "overlay", "tmpfs", "xfs", "zfs")
+"""On a share, inotify would miss the writes of other machines."""
 
 
 class Watch:
@@ -44,19 +53,19 @@ class Watch:
             except OSError:
                 self._close()
 
-    def take_changes(self) -> bool:
-        """Return whether there was a change since the last call.
+    def has_seen_change(self) -> bool:
+        """An installation's hidden names and bytecode do not count, since they are no entries."""
+        if self._instance is not None:
+            with suppress(BlockingIOError):
+                events = os.read(self._instance, _READ_BYTES)
+                is_any_left = len(events) > _READ_BYTES // 2
+                if is_any_left or not all(map(_is_no_entry, _names_in(events))):
+                    self._close()
+        return self._instance is None
 
-        An installation's hidden names and bytecode do not count, since no scan has them.
-        """
-        if self._instance is None:
-            return True
-        has_changed = False
-        with suppress(BlockingIOError):
-            while events := os.read(self._instance, _READ_BYTES):
-                names = _names_in(events)
-                has_changed |= any(name != BYTECODE and not is_hidden(name) for name in names)
-        return has_changed
+
+def _is_no_entry(name: str) -> bool:
+    return name == BYTECODE or is_hidden(name)
 
 
 def _names_in(events: bytes) -> list[str]:

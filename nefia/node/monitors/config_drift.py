@@ -244,7 +244,10 @@ class DriftMonitor:
         self._health.update(settings=self.digest)
 
     def _derive(self) -> None:
-        """The files are read every few seconds, and 128 services have thousands of keys."""
+        """Work out this node's manifest and overall digest, unless their inputs are as before.
+
+        The files are read every few seconds, and 128 services have thousands of keys.
+        """
         inputs = dict(self._raw), dict(self._files.replaced_by_edits), self._is_outdated
         if inputs == self._derived_from:
             return

@@ -93,7 +93,8 @@ class Bundles:
         data = await self.fetch(version, sources)
         await self.on_disk(self.store.keep, version, data)
         self._last_fetched = {}
-        if not await self._has_body_of(data):  # Until now, no bundle has kept it from a sweep.
+        # A sweep may have deleted the contents before the stored bundle named them.
+        if not await self._has_body_of(data):
             raise NotFound("another push has displaced its files", hint="run the command again")
         return data
 
