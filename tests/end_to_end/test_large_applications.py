@@ -67,3 +67,39 @@ def test_an_application_is_deployed_with_its_dependencies(workdir):
         bare.node_id = leader.node_id  # The backup names its state directory.
         bare.ok("restore", *backup, "--yes")
         assert is_equal(dist, bare.disk / "shop")
+
+
+@pytest.mark.timeout(900)
+def test_it_is_pushed_during_an_upgrade_and_rolled_back_after_it(workdir):
+    """0.11.0 stores a version's contents as one file, and asks for them in another way."""
+    workdir.chmod(0o755)
+    with machines(workdir, 2) as (cluster, (old, new)):
+        old.release = new.release = "3e5d720"
+        shop = f"{old.seen}/shop"
+        dist = workdir / "dist"
+        build(dist, 0)
+        shutil.copytree(dist, old.disk / "shop")
+        run = ["/bin/sh", f"{shop}/server"]
+        old.found([{"name": "web", "kind": "command", "run": run, "files": [shop]}])
+        new.join(old)
+
+        def change(sender, version, *words):
+            build(dist, version)
+            done = sender.cli("config", *words, "--yes", timeout=PUSH_SECONDS)
+            assert done.returncode == 0, done.stderr
+            assert all(is_equal(dist, each.disk / "shop") for each in (old, new))
+
+        def upgrade(server):
+            server.stop()
+            server.release = None
+            server.start()
+            leader = cluster.wait_healthy()
+            at_leisure(lambda: drift_seen_by(leader) == [None, None], "the servers are equal")
+
+        push = ("push", "--file", f"{shop}={dist}")
+        change(old, 1, *push)
+        upgrade(new)
+        change(new, 2, *push)
+        change(old, 3, *push)
+        upgrade(old)
+        change(old, 1, "rollback", "1")
