@@ -27,7 +27,8 @@ from nefia.hub.hubs import Hubs
 from nefia.hub.peers.known_peer import KnownPeer
 from nefia.hub.peers.peer_directory import PeerDirectory
 from nefia.hub.peers.peer_settings import require_in_cluster
-from nefia.hub.people import holder, namesakes
+from nefia.hub.peers.person_names import is_guest_added_as
+from nefia.hub.people import holder
 from nefia.hub.people.assignment_plan import Planner, Row, rights_after, suggest
 from nefia.hub.people.listing import Roster
 from nefia.hub.service import Tunnel
@@ -67,7 +68,7 @@ class Assigning:
         _, directory = await hubs.find_as_leader(request.service)
         peer = await hubs.in_thread(lambda: require_in_cluster(directory, request.name))
         owner = composed(request.owner)
-        is_theirs = namesakes.is_guest_added_as(peer.identity, owner) or peer.owner == owner
+        is_theirs = is_guest_added_as(peer.identity, owner) or peer.owner == owner
         if request.end_key or not is_theirs:
             raise InvalidArgument(
                 f"another owner hands {peer.name} on, which is a change of its own",

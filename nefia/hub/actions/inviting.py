@@ -21,6 +21,7 @@ from nefia.hub.actions.person_admin import PersonAdmin
 from nefia.hub.actions.together import Plan
 from nefia.hub.actions.visit import Visit, check, check_settings
 from nefia.hub.peers.peer_settings import duration_ms
+from nefia.hub.peers.person_names import typed_subject
 from nefia.hub.people import comparison, namesakes
 from nefia.hub.people.listing import Roster, known_people
 from nefia.hub.people.namesakes import KnownPeople
@@ -224,7 +225,7 @@ class Inviting:
         now = self._hubs.now()
         if rule.standing(same, now) != "active":
             raise namesakes.is_known(name, same, now)
-        address = namesakes.typed_subject(same.identity)
+        address = typed_subject(same.identity)
         if not (subjects.is_address(subject) and guests.is_whole_address(address)):
             return None, [same]
         has_devices = People(self._hubs.node.machine.tunnels).devices(same.identity)

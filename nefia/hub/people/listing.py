@@ -15,6 +15,7 @@ from nefia.config.tunnel.peer_names import composed
 from nefia.hub.hubs import Hubs
 from nefia.hub.peers.lost_keys import is_placeholder
 from nefia.hub.peers.people_index import PeopleIndex, cursor_of
+from nefia.hub.peers.person_names import typed_subject
 from nefia.hub.people import namesakes
 from nefia.hub.people.namesakes import KnownPeople
 from nefia.hub.search import Search, folded
@@ -106,7 +107,7 @@ class Roster:
         """Return the address or else the id of a person who has a namesake, and otherwise ""."""
         for person in self.index.by_id.get(person_id, ()):
             if self.index.name_counts[folded(person.name)] > 1:
-                subject = namesakes.typed_subject(person.identity)
+                subject = typed_subject(person.identity)
                 has_address = person.identity.is_local and subjects.is_address(subject)
                 return subject if has_address and subject != person.name else person.id
         return ""
@@ -183,7 +184,7 @@ class Roster:
 
 def _goes_by(person: Person, text: str) -> bool:
     """Tell whether the text is the person's present name or their subject."""
-    is_subject = text in (person.subject, namesakes.typed_subject(person.identity))
+    is_subject = text in (person.subject, typed_subject(person.identity))
     return is_subject or person.name == composed(text)
 
 
