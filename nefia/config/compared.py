@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from nefia.config.schema.service_base import SCRATCH
+from nefia.linux import mounts
 
 ELF = b"\x7fELF"
 """A compiled program begins so. It differs with the server's architecture."""
@@ -43,9 +44,19 @@ def is_of_distribution(path: str) -> bool:
     return bool(lineage & {*OF_DISTRIBUTION}) and not lineage & {*OF_OPERATOR}
 
 
-def real_paths(names: Iterable[str]) -> frozenset[str]:
-    """Resolve declared places. The name of a volume is dropped."""
-    return frozenset(os.path.realpath(name) for name in names if os.path.isabs(name))
+def real_paths(names: Iterable[str], *, beside: Iterable[str] = ()) -> frozenset[str]:
+    """Resolve declared places. The name of a volume is dropped.
+
+    An NFS share may hang, and behind a shut gate it does so until this daemon has joined the
+    cluster. So a link in a share is followed only if the caller reads a path `beside` it anyway.
+    """
+    paths = [name for name in names if os.path.isabs(name)]
+    shares = mounts.nfs_points() if paths else frozenset()
+    if not shares:
+        return frozenset(map(os.path.realpath, paths))
+    read = [Path(mounts.resolve_up_to(shares, os.path.abspath(each))) for each in beside]
+    avoided = {it for it in shares if not any(each.is_relative_to(it) for each in read)}
+    return frozenset(mounts.resolve_up_to(avoided, path) for path in paths)
 
 
 def _is_installed(directory: Path) -> bool:

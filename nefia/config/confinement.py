@@ -16,6 +16,7 @@ from attrs import evolve
 
 from nefia.api.remarks.confinement import CannotConfine, DataIsNoDirectory, HomeNotDeclared
 from nefia.api.remarks.remark import MachineFault
+from nefia.config.compared import real_paths
 from nefia.config.schema.portal import PortalConfig
 from nefia.config.schema.service_base import SCRATCH, ServiceBase
 from nefia.config.schema.services import CommandConfig, ServiceConfig
@@ -118,4 +119,4 @@ def directories_with_own_rule(command: CommandConfig) -> list[str]:
 
 def _is_below(path: str, directories: Iterable[str]) -> bool:
     real = PurePath(os.path.realpath(path))
-    return any(real.is_relative_to(os.path.realpath(each)) for each in directories)
+    return any(real.is_relative_to(each) for each in real_paths(directories, beside=[path]))

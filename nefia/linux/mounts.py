@@ -4,6 +4,8 @@ import ctypes
 import errno
 import os
 import re
+from collections import deque
+from collections.abc import Container
 from pathlib import Path
 from typing import NamedTuple
 
@@ -12,6 +14,8 @@ from nefia.base.linux import checked
 NFS_TYPES = ("nfs", "nfs4")
 
 _OF_SYSTEM = ("/", "/var")
+_MAX_LINKS = 40
+"""The kernel follows no more in one path."""
 _ESCAPE = re.compile(r"\\([0-7]{3})")
 _BYTES_THE_SERVER_HAS_WRITTEN = 5
 """Its place among the numbers after `bytes:` in an NFS mount's statistics."""
@@ -70,6 +74,29 @@ def mount_behind(fd: int) -> Mount:
         if mount.number == number:
             return mount
     raise OSError("its file system is no longer mounted")
+
+
+def nfs_points() -> frozenset[str]:
+    """Return the directories at which NFS is mounted. It asks no server. Raises OSError."""
+    return frozenset(each.point for each in all_mounts() if each.kind in NFS_TYPES)
+
+
+def resolve_up_to(points: Container[str], path: str) -> str:
+    """Do as `os.path.realpath` for an absolute path, but look at nothing in these mounts."""
+    real = "/"
+    names = deque(path.split("/"))
+    links = 0
+    while names:
+        step = os.path.normpath(os.path.join(real, names.popleft()))
+        if step != "/" and step in points:
+            return os.path.normpath(os.path.join(step, *names))
+        if links < _MAX_LINKS and os.path.islink(step):
+            target = os.readlink(step)
+            names.extendleft(reversed(target.split("/")))
+            links += 1
+            step = "/" if os.path.isabs(target) else real
+        real = step
+    return real
 
 
 def is_on_own_disk(path: str) -> bool:

@@ -66,7 +66,7 @@ class DataRules:
 
     @classmethod
     def of(cls, services: Iterable[ServiceBase]) -> DataRules:
-        listed = [it for it in services if it.account[0] or it.declared.places or it.own_files]
+        listed = [it for it in services if it.account[0] or it.declared.places or it.all_files]
         return cls.of_sections(
             [asdict(each, recurse=False) for each in listed],
             own_files=[path for each in listed for path in with_named_files(each).own_files],
@@ -80,6 +80,7 @@ class DataRules:
         users: dict[str, frozenset[str]] = {}
         unconfined: set[str] = set()
         accepted: list[str] = []
+        files: list[str] = []
         for each in sections:
             user, group = each.get("user"), each.get("group")
             if user and (names := frozenset(_names_of(str(user), str(group or "")))):
@@ -89,8 +90,15 @@ class DataRules:
             for declared in map(each.get, DATA_KEYS):
                 if isinstance(declared, list | tuple):
                     accepted += map(str, declared)
+            if isinstance(listed := each.get("files"), list | tuple):
+                files += map(str, listed)
+        confined = frozenset(users.keys() - unconfined)
+        own = [*own_files]
         return cls(
-            users, frozenset(users.keys() - unconfined), real_paths(accepted), real_paths(own_files)
+            users,
+            confined,
+            real_paths(accepted, beside=[*files, *own]),
+            real_paths(own, beside=own),
         )
 
     def is_declared(self, path: str) -> bool:
