@@ -92,10 +92,14 @@ def test_a_remembered_tree_counts_towards_the_limits(app, monkeypatch):
 
 
 def test_an_idle_daemon_frees_the_trees(app, monkeypatch):
+    # The process's own briefs have what other tests have left, by their clocks and threads.
+    monkeypatch.setattr(stamps, "_briefs", [])
+    monkeypatch.setattr(trees, "_small_contents", contents := stamps.Brief(most=100))
     tree_of(app)
+    assert str(app / "lib/a.js") in contents._results
     monkeypatch.setattr(stamps, "BRIEF_SECONDS", 0)
     stamps.remembered([str(app)], tuple)
-    assert not any(each._results for each in stamps._briefs)
+    assert str(app / "lib/a.js") not in contents._results
 
 
 @pytest.mark.parametrize(
